@@ -18,6 +18,7 @@ rondel dev add
 rondel status
 rondel status --health --admin 192.0.2.1:8093
 rondel doctor
+rondel doctor --upgrade
 rondel version
 rondel top
 rondel top --keys

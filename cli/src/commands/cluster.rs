@@ -5,7 +5,7 @@ use crate::{
     failure::{Kind, failure, failure_of, kind},
     irreversible,
     output::{Output, Report, message},
-    reports::cluster::write_plan,
+    reports::cluster::{FinalizeReport, write_plan},
     rt,
     targets::AdminHosts,
 };
@@ -409,12 +409,18 @@ async fn accept_loss(AcceptLoss { dry_run, hosts }: AcceptLoss, output: Output) 
 
 async fn finalize(hosts: &AdminHosts, output: Output) -> anyhow::Result<()> {
     let status = get::<rondel_admin::api::status::Status>(hosts, "/v1/status").await;
-    if !status.is_ok_and(|status| status.cluster.finalized == Some(true)) {
+    if !status.as_ref().is_ok_and(|status| status.cluster.finalized == Some(true)) {
         irreversible::confirm("finalizing rules out a downgrade", output)?;
     }
 
     let finalized = change::<Finalized>(hosts, "/v1/cluster/finalize", &json!({})).await;
-    Ok(output.report(&finalized.map_err(|error| unsupported_release(error, "finalize"))?)?)
+    let finalized = finalized.map_err(|error| unsupported_release(error, "finalize"))?;
+    for failure in &finalized.failed_switches {
+        output.warn(&format!("{failure}; finalize again once all members are up"));
+    }
+
+    let decisions = status.map(|status| status.upgrade_decisions()).unwrap_or_default();
+    Ok(output.report(&FinalizeReport { finalized, decisions })?)
 }
 
 /// Explains a 404 from the route of a `cluster` subcommand, which only a release without that route returns.

@@ -1,6 +1,6 @@
 //! `rondel doctor`: cluster diagnostics. Lists findings with their remedies, most severe first.
 
-use super::status;
+use super::{cluster::get, status};
 use crate::{
     failure::{Kind, failure, kind},
     output::{Output, Report, message},
@@ -34,6 +34,9 @@ pub(crate) struct Options {
     /// Have every node ping its peers, and show who reaches whom. Takes a few seconds
     #[arg(long)]
     network: bool,
+    /// Also say what an upgrade to this binary's release means for the cluster
+    #[arg(long)]
+    upgrade: bool,
     #[command(flatten)]
     hosts: AdminHosts,
 }
@@ -86,7 +89,16 @@ async fn diagnose(options: &Options) -> anyhow::Result<Diagnosis> {
     if !options.network {
         network.retain(|paths| paths.is_impaired() && !status.findings.is_empty());
     }
-    Ok(Diagnosis { findings: status.findings, network })
+
+    let mut findings = Vec::new();
+    if options.upgrade {
+        let links = get(&options.hosts, "/v1/links").await?;
+        let quotas = get(&options.hosts, "/v1/quotas").await?;
+        findings = status.upgrade_findings(&links, &quotas);
+    }
+    findings.extend(status.findings);
+    findings.sort_by_key(|finding| finding.severity);
+    Ok(Diagnosis { findings, network })
 }
 
 /// Returns the status. With `--network` it first has the nodes ping their peers.

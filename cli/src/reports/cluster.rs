@@ -133,9 +133,23 @@ impl Report for Token {
     }
 }
 
-impl Report for Finalized {
+/// The result of `rondel cluster finalize`.
+#[derive(serde::Serialize)]
+pub(crate) struct FinalizeReport {
+    #[serde(flatten)]
+    pub(crate) finalized: Finalized,
+    /// The steps that remain for the operator.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) decisions: Vec<rondel_admin::rules::Finding>,
+}
+
+impl Report for FinalizeReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        writeln!(out, "the cluster is {}finalized", if self.changed { "" } else { "already " })
+        writeln!(out, "the cluster is {}finalized", if self.finalized.changed { "" } else { "already " })?;
+        if !self.decisions.is_empty() {
+            writeln!(out, "\nonly you can decide on these steps:")?;
+        }
+        super::status::write_findings(&self.decisions, out)
     }
 }
 

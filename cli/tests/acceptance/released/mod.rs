@@ -251,6 +251,7 @@ fn finalize(dev: &Dev) {
         metrics.contains(&format!("\nrondel_cluster_finalized {value}\n")).then_some(())
     };
     finds(&at, "not-finalized", &["`rondel cluster finalize`"]);
+    finds(&[at[0], at[1], "--upgrade"], "upgrade-dynamodb", &["stricter rules"]);
     assert!(gauge_is(0).is_some());
 
     let first = finalize().warns(&["rules out a downgrade to release 0.1.5", "format 12"]);
@@ -258,7 +259,8 @@ fn finalize(dev: &Dev) {
     assert_eq!(json(&assert_no_warning(finalize())), json!({ "finalized": true, "changed": false }));
 
     eventually("the gauge of a finalized cluster", || gauge_is(1));
-    assert!(!rondel(["doctor"].iter().chain(&at)).out.contains("finalize"));
+    let advice = rondel(["doctor", "--upgrade"].iter().chain(&at)).out;
+    assert!(!advice.contains("finalize") && !advice.contains("stricter"), "{advice}");
 }
 
 /// Returns the output of a command that has succeeded, and has not ruled out a downgrade.

@@ -207,6 +207,9 @@ pub struct Finalized {
     pub finalized: bool,
     /// False if the cluster was already finalized.
     pub changed: bool,
+    /// Why switches of earlier upgrades could not be taken. Finalizing again retries them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed_switches: Vec<String>,
 }
 
 /// The progress of ownership handoff: `GET /v1/transfers`.

@@ -92,6 +92,9 @@ pub struct NodeStatus {
     /// Whether the spool for slow transfers was full or has failed within the last ten minutes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub spool_fails: bool,
+    /// Whether the audit log has dropped events within the last day.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub audit_events_lost: bool,
     /// The node's background workers. A report that another member passes on lists only those with a finding.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub workers: Vec<WorkerReport>,

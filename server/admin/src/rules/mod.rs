@@ -3,6 +3,7 @@
 //! `rondel doctor`, `rondel status` and the admin page all show these findings. `docs/operating/operations.md` lists every rule.
 
 mod ageing;
+mod audit;
 mod clocks;
 mod cluster;
 mod credentials;
@@ -25,6 +26,7 @@ mod scripts;
 mod search;
 mod services;
 mod spool;
+mod upgrade;
 mod workers;
 
 pub(crate) use registers::consensus_blocked;
@@ -145,6 +147,7 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     found.extend(registers::findings(status));
     found.extend(speaking.iter().filter_map(|node| scripts::finding(node)));
     found.extend(speaking.iter().filter_map(|node| spool::finding(node)));
+    found.extend(speaking.iter().filter_map(|node| audit::finding(node)));
     found.extend(exposure::finding(&speaking));
     found.extend(load::findings(status, &speaking));
     found.extend(status.cluster.large_groups.iter().map(placement::finding));
@@ -424,27 +427,10 @@ mod tests {
     #[test]
     fn the_manual_lists_every_rule() {
         let manual = include_str!("../../../../docs/operating/operations.md");
-        let sources = [
-            include_str!("mod.rs").split("#[cfg(test)]").next().unwrap(),
-            include_str!("cluster.rs"),
-            include_str!("credentials.rs"),
-            include_str!("data_files.rs"),
-            include_str!("delegations.rs"),
-            include_str!("dynamodb.rs"),
-            include_str!("exposure.rs"),
-            include_str!("load.rs"),
-            include_str!("master_keys.rs"),
-            include_str!("member.rs"),
-            include_str!("network.rs"),
-            include_str!("node.rs"),
-            include_str!("placement.rs"),
-            include_str!("registers.rs"),
-            include_str!("s3.rs"),
-            include_str!("scripts.rs"),
-            include_str!("services.rs"),
-            include_str!("spool.rs"),
-            include_str!("search.rs"),
-        ];
+        let folder = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/rules")).unwrap();
+        let files = folder.map(|entry| std::fs::read_to_string(entry.unwrap().path()).unwrap());
+        let sources: Vec<_> =
+            files.map(|text| text.split("#[cfg(test)]").next().unwrap().to_owned()).collect();
         let severities = ["Critical, \"", "Warning, \"", "Note, \""];
         let named =
             sources.iter().flat_map(|source| severities.map(|severity| source.split(severity).skip(1)));
@@ -453,6 +439,30 @@ mod tests {
         assert!(names.len() > 30, "{names:?}");
         let missing: Vec<_> = names.iter().filter(|name| !manual.contains(&format!("`{name}`"))).collect();
         assert!(missing.is_empty(), "docs/operating/operations.md does not list {missing:?}");
+    }
+
+    #[test]
+    fn lost_audit_events_and_an_ended_retention_are_reported() {
+        let mut status = sound();
+        status.node.audit_events_lost = true;
+        status.node.s3 = Some(serde_json::from_str(r#"{"ended_retention_bucket":"vault"}"#).unwrap());
+        assert_eq!(rules(&status), ["audit-events-lost", "s3-retention-ended"]);
+    }
+
+    #[test]
+    fn the_check_before_an_upgrade_names_only_what_applies() {
+        let links = serde_json::from_str(r#"{"links":[]}"#).unwrap();
+        let quotas = serde_json::from_str(r#"{"quotas":[]}"#).unwrap();
+        let found = |release: &str| {
+            let mut status = sound();
+            status.cluster.finalized = None;
+            status.node.release = release.into();
+            status.others.clear();
+            Vec::from_iter(status.upgrade_findings(&links, &quotas).into_iter().map(|finding| finding.rule))
+        };
+
+        assert_eq!(found("0.1.5+e5449c5"), [""; 0]);
+        assert_eq!(found("0.1.0+e978518"), ["upgrade-too-old"]);
     }
 
     #[test]

@@ -283,7 +283,11 @@ async fn finalize(State(node): State<Arc<NodeAdmin>>) -> Answer<Finalized> {
     let changed = !cluster.is_finalized();
 
     refused(&node, cluster, cluster.operator().finalize().await).await?;
-    Ok(Json(Finalized { finalized: true, changed }))
+
+    // The other switches of earlier releases are automatic, or need an operator's decision.
+    let call_logs = super::feeds::enable_call_logs(cluster).await;
+    let failed_switches = call_logs.err().map(|error| format!("feeds have no call log yet: {error}"));
+    Ok(Json(Finalized { finalized: true, changed, failed_switches: failed_switches.into_iter().collect() }))
 }
 
 async fn forget(

@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use rondel_core::{
     Cluster,
     feed::{Feed, FeedState, FeedStatus},
+    node::ChangeError,
 };
 use rondel_server::{Principal, feeds::BucketFeed};
 use serde_json::{Value, json};
@@ -25,6 +26,18 @@ const S3_SERVICE: &str = "s3-heads";
 /// Returns the routes.
 pub(super) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
     Resources::new(authorizer).route_for_users("/v1/feeds", get(list)).with_state((authorizer.clone(), node))
+}
+
+/// Enables call logs if a webhook or hook from an earlier release lacks them.
+pub(super) async fn enable_call_logs(cluster: &Cluster) -> Result<(), ChangeError> {
+    if !cluster.feeds().list().iter().any(is_pushed) {
+        return Ok(());
+    }
+    cluster.enable_call_logs().await
+}
+
+fn is_pushed(feed: &Feed) -> bool {
+    BucketFeed::of(feed.clone()).is_some_and(|feed| feed.spec.target.is_some())
 }
 
 /// Returns the problems by the name of their feed.
@@ -51,8 +64,7 @@ async fn problems_of(cluster: &Cluster, feed: &Feed) -> Vec<FeedProblem> {
         retention_s: retention.as_secs(),
     });
 
-    let is_pushed = BucketFeed::of(feed.clone()).is_some_and(|feed| feed.spec.target.is_some());
-    let unlogged = (is_pushed && !cluster.uses_call_logs())
+    let unlogged = (is_pushed(feed) && !cluster.uses_call_logs())
         .then_some(FeedProblem::NoCallLog { retention_s: retention.as_secs() });
     [status.last_error.map(|_| FeedProblem::Failing), lagging, unlogged].into_iter().flatten().collect()
 }

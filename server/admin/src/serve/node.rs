@@ -289,6 +289,8 @@ impl NodeAdmin {
         told.node.script_trouble = self.scripts().and_then(Scripts::trouble);
         let spool = self.services().and_then(|node| node.spool.as_ref());
         told.node.spool_fails = spool.is_some_and(|spool| spool.has_failed_within(Duration::from_mins(10)));
+        told.node.audit_events_lost =
+            self.guard().is_some_and(|guard| guard.has_lost_audit_events_within(Duration::from_hours(24)));
         told.node.workers = cluster.env().workers().into_iter().map(Into::into).collect();
         told.node.open_listeners = self.services().map(exposure::open_listeners).unwrap_or_default();
         told.node.search = self.search().and_then(|indexes| search::status(cluster.name(), indexes));
@@ -568,6 +570,7 @@ fn status(status: &node::NodeStatus, estranged: &[NodeId], rates: &Rates) -> Sta
             registers: None,
             script_trouble: None,
             spool_fails: false,
+            audit_events_lost: false,
             workers: Vec::new(),
             open_listeners: Vec::new(),
             search: None,

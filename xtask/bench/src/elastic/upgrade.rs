@@ -1,15 +1,14 @@
 //! `cargo xtask upgrade`: tests a rolling upgrade from an earlier release, under load.
 //!
-//! Old and new nodes serve side by side. Only the clients that a stopping node disconnects may notice. Afterwards the
-//! test changes the membership. If the earlier release has consistent bucket types, they must work at every stage.
-//! Otherwise the cluster must refuse one until its last node is upgraded.
+//! The test upgrades every node, downgrades every node, upgrades them again, finalizes, and changes the membership. Only
+//! the clients that a stopping node disconnects may notice, and consistent keys must work at every stage.
 
 use super::{Loss, Script, play};
 use crate::bench::{
     cluster::{CONSISTENT, Cluster, Plan, create_bucket_type, with_cluster},
     found,
 };
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use clap::Args;
 use std::{
     fs,
@@ -61,7 +60,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         let mut ends = Ends::listen()?;
         with_cluster(&plan, &mut ends, async |cluster: Cluster| {
             // Commands for a local cluster must come from the release that runs it.
-            let upgrade = async |script: &mut Script| script.upgrade(&new, &program, &cluster).await;
+            let upgrade = async |script: &mut Script| script.upgrade([&old, &new], &program, &cluster).await;
             play(&options.load, &old, cluster.dir.clone(), upgrade).await
         })
         .await
@@ -102,40 +101,41 @@ fn install(from: &Path, to: &Path) -> anyhow::Result<()> {
 }
 
 impl Script {
-    async fn upgrade(&mut self, new: &Path, program: &Path, cluster: &Cluster) -> anyhow::Result<()> {
+    async fn upgrade(
+        &mut self,
+        [old, new]: [&Path; 2],
+        program: &Path,
+        cluster: &Cluster,
+    ) -> anyhow::Result<()> {
         let begins = Instant::now();
         self.steady("the earlier release", 5).await?;
-        let had_consistent_types = has_consistent_types(&self.program).await?;
-        if had_consistent_types {
-            self.create_consistent_type(cluster).await?;
-        }
+        self.create_consistent_type(cluster).await?;
 
-        install(new, program)?;
-        for number in 1..=NODES {
-            let node = format!("node{number}");
-            self.step(&format!("{node} is upgraded"), async |it| {
-                let began = Instant::now();
-                it.earlier.push(Loss { node: node.clone(), during: begins..began });
-                it.rondel(&["dev", "stop", &node]).await?;
-                it.rondel(&["dev", "start", &node]).await?;
-                it.lost(&node, began);
-                super::rest(3).await;
-                wait_until_spare(new, &cluster.admin, number % NODES + 1).await
-            })
-            .await?;
-            if had_consistent_types {
-                let used = async |_: &mut Self| compare_and_set(&cluster.hosts, number).await;
+        self.step("the upgrade is checked", async |_| check_upgrade(new, &cluster.admin).await).await?;
+        let rolls = [(new, "upgraded"), (old, "downgraded"), (new, "upgraded again")];
+        let mut round = 0;
+        for (release, verb) in rolls {
+            install(release, program)?;
+            for number in 1..=NODES {
+                let node = format!("node{number}");
+                self.step(&format!("{node} is {verb}"), async |it| {
+                    let began = Instant::now();
+                    it.earlier.push(Loss { node: node.clone(), during: begins..began });
+                    it.rondel(&["dev", "stop", &node]).await?;
+                    it.rondel(&["dev", "start", &node]).await?;
+                    it.lost(&node, began);
+                    super::rest(3).await;
+                    wait_until_spare(new, &cluster.admin, number % NODES + 1).await
+                })
+                .await?;
+
+                round += 1;
+                let used = async |_: &mut Self| compare_and_set(&cluster.hosts, round).await;
                 self.step("the consistent type is used", used).await?;
-            } else if number < NODES {
-                let refused = async |_: &mut Self| expect_refusal(new, &cluster.admin, number).await;
-                self.step("a consistent type is refused", refused).await?;
             }
         }
 
         self.program = new.to_owned();
-        if !had_consistent_types {
-            self.create_consistent_type(cluster).await?;
-        }
         self.step("the upgrade is finalized", async |it| it.rondel(&["cluster", "finalize"]).await.map(drop))
             .await?;
         self.step("node1 takes twice as much as the others", async |it| {
@@ -174,22 +174,19 @@ async fn wait_until_spare(program: &Path, admin: &str, number: u16) -> anyhow::R
     Ok(())
 }
 
-/// Whether a release has consistent bucket types. They came with the command `rondel lock`.
-async fn has_consistent_types(program: &Path) -> anyhow::Result<bool> {
-    let help = tokio::process::Command::new(program).args(["lock", "--help"]).output().await;
-    Ok(help.with_context(|| format!("cannot run {}", program.display()))?.status.success())
-}
+/// Checks that the new release's doctor finds no obstacle in the old cluster.
+async fn check_upgrade(program: &Path, admin: &str) -> anyhow::Result<()> {
+    let output =
+        tokio::process::Command::new(program).args(["doctor", "--upgrade", "--admin", admin]).output().await;
+    let output = output.with_context(|| format!("cannot run {}", program.display()))?;
 
-/// Checks that an upgraded node refuses a consistent type, and names exactly the nodes after the first `upgraded`.
-async fn expect_refusal(program: &Path, admin: &str, upgraded: u16) -> anyhow::Result<()> {
-    let Err(refusal) = create_bucket_type(program, admin, CONSISTENT_TYPE, &[CONSISTENT]).await else {
-        bail!("the cluster created a consistent type although a member runs the earlier release");
-    };
-    let refusal = format!("{refusal:#}");
-    for number in 1..=NODES {
-        let is_named = refusal.contains(&format!("node{number}"));
-        ensure!(is_named == (number > upgraded), "the refusal is wrong about node{number}: {refusal}");
-    }
+    // Under load, the doctor may fail for findings that do not concern the upgrade.
+    let report = String::from_utf8_lossy(&output.stdout);
+    ensure!(
+        !report.is_empty() && !report.contains("critical"),
+        "{report}{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     Ok(())
 }
 
