@@ -20,6 +20,9 @@ async fn cost(bank: &Bank, call: impl Fn(u64) -> Call<String>) -> [u64; 2] {
 #[expect(clippy::print_stdout, reason = "`--nocapture` shows the costs")]
 fn request_ids_and_a_large_state_add_little_to_a_call() {
     simulate(async |bank| {
+        // After a lost or late packet, an acceptor can get whole values for as long as the calls follow without a pause.
+        bank.sim.net().set_links(rondel_core::testing::Link::perfect());
+
         let accounts = bank.accounts();
         let tick = |_| accounts.tick("ada");
         // Each store soon fills a log segment with zeroes, which is no cost of a call.

@@ -45,7 +45,8 @@ fn a_bucket_type_says_how_many_disks_a_write_waits_for() {
         let (backend, all) = (client(SyncOnWrite::Backend).await, client(SyncOnWrite::All).await);
         time(&all, Some(3)).await;
         nodes.control().sleep(Duration::from_secs(5)).await;
-        [1, 2].into_iter().for_each(|node| nodes.control().disk(node).set_slowness(25_000.0));
+        // The disks are slow, but not so slow that they count as hung.
+        [1, 2].into_iter().for_each(|node| nodes.control().disk(node).set_sync_delay(Duration::from_secs(2)));
         assert!(time(&one, None).await < soon);
         assert!(time(&backend, Some(1)).await < soon, "the request says so itself");
         assert!(time(&backend, None).await > soon);

@@ -98,6 +98,9 @@ async fn id_of(cluster: &TestCluster, node: u32) -> NodeId {
 async fn a_node_joins(cluster: TestCluster) -> usize {
     add(&cluster, keys()).await;
     cluster.join(4).await;
+    // A slot rightly waits for the node that is down if its owner has not compared with the others since the join.
+    cluster.control().sleep(Duration::from_secs(10)).await;
+
     let away = id_of(&cluster, 3).await;
     cluster.kill(3);
     cluster.commit().await.unwrap();

@@ -26,7 +26,7 @@ fn a_transaction_takes_at_most_six_round_trips() {
         bank.node.enable_transactions().await.unwrap();
         bank.spread_over_zones().await;
         // New connections have small congestion windows.
-        for _ in 0..3 {
+        for _ in 0..8 {
             round_trips(bank, deposits(bank, "warm", 100)).await;
         }
 

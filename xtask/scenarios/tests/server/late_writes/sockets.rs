@@ -44,7 +44,8 @@ fn a_short_pause_refuses_nothing() {
     run(async |nodes| {
         nodes.0.pause(3);
         let mut waiting = nodes.send(3, &put(SIBLINGS, "k", "v", None)).await;
-        nodes.sleep(Duration::from_millis(400)).await;
+        // A stall is a gap of 500 ms since the last heartbeat, which may be 250 ms old when the pause begins.
+        nodes.sleep(Duration::from_millis(240)).await;
         nodes.0.resume(3);
 
         assert_eq!(response(&mut waiting).await, Ok(()));
