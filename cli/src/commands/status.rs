@@ -80,6 +80,9 @@ async fn status(hosts: &[String]) -> anyhow::Result<Status> {
     let answers = join_all(hosts.iter().map(|host| async move {
         let answer = admin_client::get_within(host, PATH, STATUS_WITHIN).await?;
         match answer.refusal() {
+            Some(refusal) if matches!(answer.status.as_u16(), 401 | 403) => {
+                Err(DeniedError(format!("{host}: {refusal}")).into())
+            }
             Some(refusal) => Err(anyhow::anyhow!("{host}: {refusal}")),
             None => admin_client::decode::<Status>(&answer, host, PATH),
         }
@@ -127,7 +130,19 @@ pub(super) async fn first_health(hosts: &[String]) -> anyhow::Result<(String, He
     Err(nobody(&problems))
 }
 
+/// A node has answered, but has refused the user.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct DeniedError(String);
+
 fn nobody(problems: &[anyhow::Error]) -> anyhow::Error {
+    if let Some(denied) = problems.iter().find(|problem| problem.is::<DeniedError>()) {
+        return failure_of(
+            Kind::Failed,
+            message(denied),
+            "log in as a user with `rondel.view`, or run the command as root on a node",
+        );
+    }
     failure_of(
         Kind::Unavailable,
         format!("no node answers: {}", problems.iter().map(message).collect::<Vec<_>>().join("; ")),

@@ -17,8 +17,11 @@ fn scope_name(scope: &QuotaScope) -> String {
 
 impl Report for Quotas {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        if let Some(hidden) = self.hidden {
+            writeln!(out, "quotas of buckets and users that you may not see: {hidden}")?;
+        }
         if self.quotas.is_empty() {
-            return writeln!(out, "there are no quotas");
+            return if self.hidden.is_some() { Ok(()) } else { writeln!(out, "there are no quotas") };
         }
         let mut table = Table::new(["OF", "BYTES", "OBJECTS", "REQUESTS/S", "BYTES/S"]);
         for QuotaUsage { quota, used, .. } in &self.quotas {

@@ -38,6 +38,9 @@ pub struct Quota {
 pub struct Quotas {
     /// The quotas with their usage.
     pub quotas: Vec<QuotaUsage>,
+    /// The number of further quotas, whose buckets or users the caller may not know.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hidden: Option<u64>,
 }
 
 /// A quota and its usage.

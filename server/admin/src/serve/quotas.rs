@@ -91,7 +91,9 @@ async fn quotas(State(node): State<Node>, Extension(who): Extension<Principal>) 
         let rondel_access::Quota { bytes, objects, requests, bandwidth } = *quota;
         QuotaUsage { quota: Quota { of: told_of(of), bytes, objects, requests, bandwidth }, used: used(of) }
     };
-    Ok(Json(Quotas { quotas: all.iter().filter(|(of, _)| is_shown(of)).map(told).collect() }))
+    let quotas: Vec<_> = all.iter().filter(|(of, _)| is_shown(of)).map(told).collect();
+    let hidden = Some((all.len() - quotas.len()) as u64).filter(|count| *count > 0);
+    Ok(Json(Quotas { quotas, hidden }))
 }
 
 fn told_of(of: &Limited) -> QuotaScope {
