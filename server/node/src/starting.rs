@@ -248,7 +248,8 @@ impl StartingNode {
         parts.s3_policy = Some(rondel_s3_api::policy_allows_listing);
         parts.s3_key_file = self.key_file;
         admin.attach(parts);
-        env.worker("certificate-reload").spawn((tls, access), |(tls, access)| tls.keep(access));
+        let reload = env.worker("certificate-reload");
+        reload.spawn((tls, reload.clone(), access), |(tls, worker, access)| tls.keep_as(worker, access));
         node.targets.watch_files(&env, &*self.recorder);
         if let Some(token) = cluster.join_token().filter(|_| config.peers.is_empty()) {
             save_token(&config.dir, &token)?;

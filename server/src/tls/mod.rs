@@ -148,12 +148,19 @@ impl Tls {
 
     /// Reloads the files and renews the node's own certificate for as long as the node runs.
     pub async fn keep(self, access: Access) {
+        let worker = self.0.env.worker("certificate-reload");
+        self.keep_as(worker, access).await;
+    }
+
+    /// As [`keep`](Self::keep), and reports a reload that hangs to `worker`, which may belong to another environment.
+    #[doc(hidden)]
+    pub async fn keep_as(self, worker: rondel_core::env::Worker, access: Access) {
         let (mut logged, mut changes) = (None, access.changes());
         loop {
             let tls = self.clone();
             let authorities = access.authorities();
             let reload = self.0.env.block(move || tls.reload(authorities.as_ref()));
-            let error = match self.0.env.worker("certificate-reload").watch(reload).await {
+            let error = match worker.watch(reload).await {
                 Ok(reloaded) => reloaded.err().map(|error| error.to_string()),
                 Err(lost) => Some(lost.to_string()),
             };
