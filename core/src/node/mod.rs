@@ -412,6 +412,10 @@ impl Node {
     /// Applies a newly committed cluster state.
     fn learnt(self: &Arc<Self>, state: &Arc<DecidedState>, root: Root) {
         let me = self.occupant();
+        if state.format >= crate::consensus::FORMAT_OF_FINALIZE {
+            self.shared.transport.require_format(state.format);
+            self.shared.bulk.require_format(state.format);
+        }
         self.address_book().set_members(&self.shared, state);
         let hello = Hello { lineage: state.lineage, epoch: state.epoch, root: root.0, ..self.hello.clone() };
         for transport in [&self.shared.transport, &self.shared.bulk] {

@@ -20,6 +20,8 @@
 #[doc(hidden)]
 pub mod reply;
 #[doc(hidden)]
+pub mod score;
+#[doc(hidden)]
 pub mod transport;
 #[doc(hidden)]
 pub mod window;

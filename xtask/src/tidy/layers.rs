@@ -19,7 +19,7 @@ type Layers = &'static [&'static [&'static str]];
 const CRATES: [(&str, Layers); 5] = [
     ("core/ring/src", &[&["ring", "causal", "staleness"], &["quorum"], &["caspaxos"]]),
     ("core/membership/src", &[&["cluster_time"], &["liveness"], &["consensus", "membership"], &["topology"]]),
-    ("core/transport/src", &[&["reply", "window"], &["transport"]]),
+    ("core/transport/src", &[&["reply", "score", "window"], &["transport"]]),
     (
         "core/replica/src",
         &[

@@ -3,7 +3,7 @@
 //!
 //! Both transports serve all messages. A large frame has a stream of its own on either, so it is never ordered with others.
 
-use super::{Outgoing, Shared, SizeClass, score::Score};
+use super::{Outgoing, Score, Shared, SizeClass};
 use crate::{transport::Transport, vnode::master::core_message};
 use rondel_proto::id::NodeId;
 use std::time::Duration;

@@ -26,7 +26,6 @@ mod peers;
 mod reached;
 mod registers;
 pub mod request_trace;
-mod score;
 mod stages;
 mod state;
 mod store_condition;
@@ -53,7 +52,7 @@ pub use outbound::OutboundHeldError;
 pub use peers::{PeerStatus, Presence, Reach};
 pub use reached::KnownBatchCounts;
 pub use registers::{Caller, Operation, QueuedOperation, RegisterState};
-pub(crate) use score::SizeClass;
+pub(crate) use rondel_transport::score::SizeClass;
 pub use stages::{RawInput, RawOutputs, ResponderFn, StageFn, StageId, Stages};
 pub use state::NodeState;
 pub use store_condition::StoreCondition;
@@ -83,7 +82,7 @@ use rondel_proto::{
     frame::{Head, flags},
     id::{NodeId, RequestId},
 };
-use score::Score;
+use rondel_transport::score::Score;
 use std::{
     collections::BTreeMap,
     sync::{

@@ -4,8 +4,8 @@
 
 use super::{
     Arrivals, Comparisons, Current, ExpiredItems, FallbackWrites, GcProgress, IndexProgress, LateWrites,
-    Live, MAP_SHARDS, Migrated, NodeState, PeerStatus, Watches, WriteSamples, coordination::Coordination,
-    pacing::Pacing, score::Score, write_batches::WriteBatch,
+    Live, MAP_SHARDS, Migrated, NodeState, PeerStatus, Score, Watches, WriteSamples,
+    coordination::Coordination, pacing::Pacing, write_batches::WriteBatch,
 };
 use crate::{
     consensus::Step,

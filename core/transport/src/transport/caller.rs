@@ -149,7 +149,9 @@ pub(super) async fn accept(shared: Arc<Shared>, incoming: Incoming) {
             %error,
             "a non-member tried to connect: check which node it is, and which cluster it belongs to"
         ),
-        Ok(Err(error @ AcceptError::Refused(Refusal::OldRelease))) if shared.may_warn() => {
+        Ok(Err(error @ AcceptError::Refused(Refusal::OldRelease | Refusal::Downgraded)))
+            if shared.may_warn() =>
+        {
             tracing::warn!(class, %addr, %error, "refused a peer");
         }
         Ok(Err(error)) => tracing::debug!(class, %addr, %error, "a connection was refused"),
@@ -536,9 +538,18 @@ impl Caller {
 
         let mut out = Outgoing::default();
         put_answer(&mut out, answer.correlation, &answer.said);
-        // An error means that the connection has closed, so the requester is no longer waiting.
-        if out.write(&mut sender, &self.traffic).await.is_ok() && sender.finish().is_ok() {
-            let _ = sender.stopped().await;
+        let send = async {
+            // An error means that the connection has closed, so the requester is no longer waiting.
+            if out.write(&mut sender, &self.traffic).await.is_ok() && sender.finish().is_ok() {
+                let _ = sender.stopped().await;
+            }
+        };
+
+        // A member gives up on a frame after a minute, but a non-member would let it fill a slow network for an hour.
+        if self.member() {
+            send.await;
+        } else if env.timeout_at(deadline, send).await.is_err() {
+            let _ = sender.reset(close::NORMAL.into());
         }
     }
 }

@@ -92,7 +92,7 @@ impl DialError {
     /// Whether the wrong node answered at the address.
     pub(super) fn is_distrust(&self) -> bool {
         matches!(self, Self::Certificate | Self::Refused(_))
-            && !matches!(self, Self::Refused(Refusal::OldRelease))
+            && !matches!(self, Self::Refused(Refusal::OldRelease | Refusal::Downgraded))
     }
 }
 

@@ -388,7 +388,9 @@ pub(super) async fn run(
         Err(error) => {
             distrust = error.is_distrust();
             is_other_lineage = matches!(error, DialError::Refused(Refusal::OtherLineage { .. }));
-            if matches!(error, DialError::Refused(Refusal::OldRelease)) && shared.may_warn() {
+            if matches!(error, DialError::Refused(Refusal::OldRelease | Refusal::Downgraded))
+                && shared.may_warn()
+            {
                 tracing::warn!(class = shared.config.class, addr = %target.addr, %error, "refused a peer");
             }
             error.to_string()
@@ -606,11 +608,20 @@ async fn receive_large(
 
 async fn receive_alone(credit: &Semaphore, link: &Link, stream: RecvStream) -> Result<(), String> {
     let mut frames = FrameReader::new(&link.env, stream, FRAME_BYTES_MAX, link.traffic.clone());
-    let say = |error: ReadFailure| error.to_string();
-    let len = frames.announced(&link.env).await.map_err(say)?;
-    let len = u32::try_from(len).unwrap_or(u32::MAX);
+    // The peer resets the stream of a reply that has expired. Its other replies go on.
+    let judge = |error: ReadFailure| if error.is_violation() { Err(error.to_string()) } else { Ok(()) };
+
+    let len = match frames.announced(&link.env).await {
+        Ok(len) => u32::try_from(len).unwrap_or(u32::MAX),
+        Err(error) => return judge(error),
+    };
     let Ok(_credit) = credit.acquire_many(len).await else { return Ok(()) };
-    match frames.next(&link.env).await.map_err(say)? {
+    let frame = match frames.next(&link.env).await {
+        Ok(frame) => frame,
+        Err(error) => return judge(error),
+    };
+
+    match frame {
         Some(frame) if !matches!(frame, Frame::Accepted { .. }) => {
             link.answered(frame).map(drop).map_err(str::to_owned)
         }

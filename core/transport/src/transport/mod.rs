@@ -22,6 +22,7 @@ mod caller;
 mod config;
 mod congestion;
 mod dial;
+mod formats;
 mod greeting;
 mod identify;
 mod in_flight;
@@ -246,6 +247,12 @@ impl Transport {
     /// are closed, so that membership and common messages are negotiated again.
     pub fn set_hello(&self, hello: Hello) {
         self.0.shared.set_hello(hello);
+    }
+
+    /// Refuses the members whose hello has an older format, and closes their connections. Non-members are not affected.
+    #[doc(hidden)]
+    pub fn require_format(&self, format: u32) {
+        self.0.shared.require_format(format);
     }
 
     /// Replaces this node's certificate without a restart. Commit the new fingerprint first. Peers close the

@@ -114,6 +114,11 @@ pub(super) enum Refusal {
          upgrade every node to 0.1.5 first, and then to this release"
     )]
     OldRelease,
+    /// The member can't read the cluster state, and would take it for a fork.
+    #[error(
+        "the member runs an earlier release, although the upgrade was finalized: start it with the new release"
+    )]
+    Downgraded,
     /// The peer follows another lineage.
     #[error("the peer follows lineage {theirs}, this node {ours}")]
     OtherLineage {

@@ -5,6 +5,7 @@ use super::{
     budget::Budget,
     caller::{self, Caller},
     close,
+    formats::MemberFormats,
     link::{Class, Link, Target},
     lock, mtu_probe,
     peers::{Peers, Refusal, check_release, not_a_member, same_lineage},
@@ -63,6 +64,7 @@ pub(super) struct Shared {
     tls: RwLock<Arc<Tls>>,
     pub(super) inbound: Arc<dyn Inbound>,
     hello: RwLock<Arc<Hello>>,
+    formats: Mutex<MemberFormats>,
     pub(super) peers: Peers,
     pub(super) callers: Mutex<BTreeMap<u64, Arc<Caller>>>,
     links: Mutex<Vec<Arc<Link>>>,
@@ -100,6 +102,7 @@ impl Shared {
         let credit_bytes = config.node_bytes_max.clamp(2 * FRAME_BYTES_MAX, Semaphore::MAX_PERMITS);
         Self {
             sweep: Sweep::new(&env),
+            formats: Mutex::default(),
             watchdog: Watchdog::new(&env, &config),
             queued: Budget::new(config.node_bytes_max),
             replies_queued: Budget::new(config.node_bytes_max),
@@ -201,7 +204,17 @@ impl Shared {
         }
     }
 
+    pub(super) fn require_format(&self, format: u32) {
+        let is_any_older = lock(&self.formats).require(format);
+        if is_any_older {
+            self.disconnect(close::NORMAL, "this node requires a newer format now");
+        }
+    }
+
     pub(super) fn set_peers(&self, members: &[Peer]) {
+        let nodes: BTreeSet<NodeId> = members.iter().map(|peer| peer.node).collect();
+        lock(&self.formats).keep_only(|node| nodes.contains(&node));
+
         let others: Vec<Peer> =
             members.iter().filter(|peer| peer.node != self.identity.node).copied().collect();
         self.peers.set(&others, || self.env.rng());
@@ -233,7 +246,9 @@ impl Shared {
         check_release(ours, theirs)?;
         match self.peers.owner_of(certificate) {
             Some(owner) if owner != theirs.node => Err(Refusal::Imposter { claimed: theirs.node }),
-            Some(_) if same_lineage(ours, theirs) => Ok(Standing::Member),
+            Some(_) if same_lineage(ours, theirs) => {
+                lock(&self.formats).admit(theirs).map(|()| Standing::Member)
+            }
             _ if *certificate == self.tls().fingerprint() => Err(Refusal::Imposter { claimed: theirs.node }),
             _ => Ok(Standing::Stranger),
         }
@@ -251,7 +266,7 @@ impl Shared {
         if !same_lineage(ours, theirs) {
             return Err(Refusal::OtherLineage { ours: ours.lineage, theirs: theirs.lineage });
         }
-        Ok(())
+        lock(&self.formats).admit(theirs)
     }
 
     fn judge_self(&self, theirs: &Hello) -> Result<(), Refusal> {

@@ -104,6 +104,27 @@ fn finalize_names_the_members_that_are_not_upgraded_and_then_lasts() {
 }
 
 #[test]
+fn a_member_that_missed_finalizing_learns_nothing_until_it_runs_this_release() {
+    run(3, &[0, 1, 2], async |cluster| {
+        for node in [0, 1, 2] {
+            cluster.upgrade(node, current).await.unwrap();
+        }
+        cluster.control().sleep(GOSSIPED).await;
+        cluster.kill(2);
+        cluster.node(0).await.operator().finalize().await.unwrap();
+
+        cluster.install(2, previous);
+        cluster.start(2);
+        cluster.control().sleep(GOSSIPED * 6).await;
+        assert!(!cluster.running(2).unwrap().is_finalized());
+
+        cluster.upgrade(2, current).await.unwrap();
+        cluster.settle().await.unwrap();
+        assert_finalized(cluster, true).await;
+    });
+}
+
+#[test]
 fn a_finalized_cluster_refuses_a_node_of_the_previous_release() {
     run(3, &[], async |cluster| {
         cluster.install(3, previous);

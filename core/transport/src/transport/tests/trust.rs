@@ -92,6 +92,19 @@ async fn a_peer_before_release_0_1_5_is_refused_in_both_directions_with_the_way_
 }
 
 #[tokio::test]
+async fn a_member_that_lacks_the_required_format_loses_its_connections() {
+    let (new, old) = pair();
+    new.transport.set_hello(Hello { format: 12, ..hello() });
+    old.transport.set_hello(Hello { format: 11, ..hello() });
+    old.ask(new.at.node, head(ECHO), "").await.unwrap();
+
+    new.transport.require_format(12);
+    let failure = new.ask(old.at.node, head(ECHO), "").await.unwrap_err();
+    assert!(failure.to_string().contains("start it with the new release"), "{failure}");
+    assert!(old.ask(new.at.node, head(ECHO), "").await.is_err());
+}
+
+#[tokio::test]
 async fn a_node_of_another_lineage_is_a_stranger() {
     let (one, two) = pair();
     one.ask(two.at.node, head(ECHO), "").await.unwrap();

@@ -24,13 +24,13 @@ const LARGE_HEDGE_DELAY_MAX: Duration = Duration::from_secs(4);
 
 /// Whether round trips or bytes determine a request's latency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum SizeClass {
+pub enum SizeClass {
     Small,
     Large,
 }
 
 impl SizeClass {
-    pub(crate) fn of(body: &[u8]) -> Self {
+    pub fn of(body: &[u8]) -> Self {
         if body.len() > FRAME_INLINE_BYTES_MAX { Self::Large } else { Self::Small }
     }
 }
@@ -50,14 +50,14 @@ pub struct Score {
 }
 
 impl Score {
-    pub(crate) fn sent(&mut self, now: Instant) {
+    pub fn sent(&mut self, now: Instant) {
         let (began, requests) = self.open_burst(now).unwrap_or((now, 0));
         self.burst = Some((began, requests + 1));
         self.in_flight = self.in_flight.saturating_add(1);
     }
 
     /// Records the end of a request, with its latency if it yields a sample.
-    pub(crate) fn answered(&mut self, after: Option<Duration>) {
+    pub fn answered(&mut self, after: Option<Duration>) {
         self.in_flight = self.in_flight.saturating_sub(1);
         let Some(after) = after else { return };
         let sample_us = after.as_secs_f32() * 1e6;
@@ -71,7 +71,7 @@ impl Score {
     }
 
     /// Records the latency of a write.
-    pub(crate) fn wrote(&mut self, after: Duration) {
+    pub fn wrote(&mut self, after: Duration) {
         let sample_us = after.as_secs_f32() * 1e6;
         let weight = if self.write_us == 0.0 { 1.0 } else { 1.0 / 32.0 };
         self.write_us += (sample_us - self.write_us) * weight;
@@ -87,7 +87,7 @@ impl Score {
     ///
     /// The requests of an open burst do not count. Otherwise the reads of one moment would alternate between peers, and
     /// need a datagram for each.
-    pub(crate) fn cost(&self, now: Instant) -> u64 {
+    pub fn cost(&self, now: Instant) -> u64 {
         let waiting = self.in_flight.saturating_sub(self.open_burst(now).map_or(0, |(_, requests)| requests));
         let mean = Duration::try_from_secs_f32(self.mean_us / 1e6).unwrap_or(HEDGE_DELAY_MAX);
         let cost = mean.as_nanos().saturating_mul(u128::from(waiting) + 1);
@@ -99,7 +99,7 @@ impl Score {
     }
 
     /// Returns about the peer's p99 latency: the mean plus four deviations.
-    pub(crate) fn hedge_delay(&self) -> Duration {
+    pub fn hedge_delay(&self) -> Duration {
         if self.answers < 8 {
             return HEDGE_DELAY_FIRST;
         }
@@ -108,13 +108,13 @@ impl Score {
     }
 
     /// Returns the hedge delay of a large write: about twice the peer's p99 latency, with a minimum that grows with `bytes`.
-    pub(crate) fn large_hedge_delay(&self, bytes: usize) -> Duration {
+    pub fn large_hedge_delay(&self, bytes: usize) -> Duration {
         let measured = Duration::from_secs_f32(2.0 * (self.mean_us + 4.0 * self.deviation_us) / 1e6);
         let mib = u32::try_from(bytes.div_ceil(1 << 20)).unwrap_or(u32::MAX);
         measured.max(LARGE_HEDGE_DELAY_MIN * mib).min(LARGE_HEDGE_DELAY_MAX)
     }
 
-    pub(crate) fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.in_flight == 0
     }
 }
