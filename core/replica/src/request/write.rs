@@ -458,6 +458,9 @@ impl QuorumWrite {
     /// it was starting may accept by now.
     fn follow(&mut self) -> Result<(), RequestError> {
         let reach = self.shared.reach(self.shared.master.services[self.spec.service].code);
+        // A disk may have been found to hang since this write began.
+        self.tally.limit_nodes(self.shared.nodes_to_reach(self.spec.service, self.spec.quorum, &reach));
+
         let are_enough = !matches!(self.tally.verdict(), Verdict::Impossible(_));
         if are_enough && self.list.entries().iter().all(|entry| reach.up(entry.node)) {
             return Ok(());

@@ -15,6 +15,7 @@ mod forgetting;
 mod harness;
 mod healing;
 mod histories;
+mod hung_disk;
 mod indexes;
 mod links;
 mod locality;
