@@ -20,6 +20,9 @@ const WANTED_FOR: Duration = Duration::from_secs(30);
 /// established that none exists.
 const KEPT_FOR: Duration = Duration::from_secs(20);
 
+/// On a slow network a reply with rows of this size may be lost to its deadline, so no smaller rows travel with them.
+const LARGE_ROW_BYTES: usize = 256 << 10;
+
 /// A write: its service, its key and the item.
 pub(crate) type LiveRow = (usize, Bytes, Bytes);
 
@@ -31,7 +34,9 @@ pub(crate) struct Live {
 }
 
 struct Queue {
-    rows: VecDeque<(Instant, LiveRow)>,
+    /// The small rows and the large ones, which take turns.
+    rows: [VecDeque<(Instant, LiveRow)>; 2],
+    next_turn: usize,
     bytes: usize,
     asked_at: Instant,
     news: Arc<Notify>,
@@ -51,7 +56,8 @@ impl Live {
         let bytes = key.len() + item.len();
         for queue in queues.values_mut().filter(|queue| queue.bytes + bytes <= WAITING_BYTES_MAX) {
             queue.bytes += bytes;
-            queue.rows.push_back((now, (*service, key.clone(), item.clone())));
+            queue.rows[usize::from(bytes >= LARGE_ROW_BYTES)]
+                .push_back((now, (*service, key.clone(), item.clone())));
             queue.news.notify_one();
         }
     }
@@ -61,28 +67,44 @@ impl Live {
         let mut queues = self.queues();
         self.is_wanted.store(true, Ordering::Relaxed);
         let queue = queues.entry(link.to_owned()).or_insert_with(|| Queue {
-            rows: VecDeque::new(),
+            rows: Default::default(),
+            next_turn: 0,
             bytes: 0,
             asked_at: now,
             news: Arc::default(),
         });
         queue.asked_at = now;
-        let (mut taken, mut bytes) = (Vec::new(), 0);
-        while bytes < bytes_max
-            && let Some((since, row)) = queue.rows.pop_front()
-        {
-            let of_row = row.1.len() + row.2.len();
-            queue.bytes -= of_row;
-            if now.saturating_duration_since(since) <= KEPT_FOR {
-                bytes += of_row;
-                taken.push(row);
-            }
+
+        let mut taken = queue.take_turn(now, bytes_max);
+        if taken.is_empty() {
+            taken = queue.take_turn(now, bytes_max);
         }
         (taken, queue.news.clone())
     }
 
     fn queues(&self) -> MutexGuard<'_, BTreeMap<String, Queue>> {
         self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Queue {
+    fn take_turn(&mut self, now: Instant, bytes_max: usize) -> Vec<LiveRow> {
+        let rows = &mut self.rows[self.next_turn];
+        self.next_turn ^= 1;
+
+        let mut taken = Vec::new();
+        let mut bytes = 0;
+        while bytes < bytes_max
+            && let Some((since, row)) = rows.pop_front()
+        {
+            let of_row = row.1.len() + row.2.len();
+            self.bytes -= of_row;
+            if now.saturating_duration_since(since) <= KEPT_FOR {
+                bytes += of_row;
+                taken.push(row);
+            }
+        }
+        taken
     }
 }
 

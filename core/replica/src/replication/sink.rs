@@ -93,7 +93,7 @@ pub struct Tally {
     pub bytes: u64,
     /// How many of `rows` were fetched by comparison.
     compared_rows: u64,
-    /// Whether the current or the last round has fetched rows.
+    /// Whether rows are on their way, or the last round has fetched any.
     pub is_copying: bool,
     /// Why the last round was incomplete.
     pub error: Option<String>,
@@ -457,7 +457,7 @@ impl LinkSink {
             let question = LinkQuestion::Rows { service: code, layout, first, last: upto, digests };
             let turn = self.window.enter().await;
             let mut asked = shared.env.now();
-            let answer = self.other.ask(door, question).await;
+            let answer = self.ask_for_rows(door, question).await;
             let is_late = shared.env.now() >= asked + LATE_AFTER;
             match &answer {
                 _ if is_late => turn.was_late(),
@@ -493,6 +493,21 @@ impl LinkSink {
             next = upto.0.checked_add(1).map(Position);
         }
         Ok(brought)
+    }
+
+    /// A slow reply holds up the round and its report, so the link's state must show the transfer meanwhile.
+    async fn ask_for_rows(&self, door: &LinkEndpoint, question: LinkQuestion) -> Result<LinkAnswer, Failure> {
+        let mut answer = Box::pin(self.other.ask(door, question));
+        if let Ok(answer) = self.other.shared.env.timeout(DEADLINE_OF_SUMS, &mut answer).await {
+            return answer;
+        }
+
+        {
+            let mut tally = lock(&self.tally);
+            tally.is_copying = true;
+            tally.error = None;
+        }
+        answer.await
     }
 
     /// Merges rows into this cluster's owners, and skips those that remain at `until`. A row whose merged digest was

@@ -10,14 +10,21 @@ use std::time::Duration;
 /// 128 kbit/s.
 const BYTES_PER_S: u64 = 16_000;
 
+fn slow_link() -> Link {
+    Link { bandwidth: Some(BYTES_PER_S), queue_max: Duration::from_millis(500), ..Link::perfect() }
+}
+
+/// Returns a value that occupies the slow link for this long.
+fn taking(transfer: Duration) -> String {
+    "x".repeat((transfer.as_secs() * BYTES_PER_S).try_into().unwrap())
+}
+
 /// Runs a test once west has begun to fetch an object that needs `transfer` to arrive.
 fn during_transfer(transfer: Duration, test: impl AsyncFnOnce(&Nodes, &Nodes, String)) {
     with_clusters(1, [Shape::of(1), Shape::of(1)], set_up, |[east, west]| async move {
-        let large = "x".repeat((transfer.as_secs() * BYTES_PER_S).try_into().unwrap());
+        let large = taking(transfer);
         put(&east, 0, "large", &large).await;
-        let slow =
-            Link { bandwidth: Some(BYTES_PER_S), queue_max: Duration::from_millis(500), ..Link::perfect() };
-        east.control().net().set_link(0, FAR, slow);
+        east.control().net().set_link(0, FAR, slow_link());
         link([&east, &west], ["west", "east"]).await;
 
         east.control().sleep(Duration::from_mins(1)).await;
@@ -59,5 +66,26 @@ fn an_object_that_is_deleted_and_collected_in_transit_does_not_return() {
         east.control().sleep(Duration::from_mins(9)).await;
         assert!(texts(west, FAR, "large").await.is_empty());
         assert!(texts(east, 0, "large").await.is_empty());
+    });
+}
+
+#[test]
+fn a_new_large_object_crosses_once_and_holds_up_no_small_write() {
+    with_clusters(1, [Shape::of(1), Shape::of(1)], set_up, |[east, west]| async move {
+        let control = east.control();
+        control.net().set_link(0, FAR, slow_link());
+        link([&east, &west], ["west", "east"]).await;
+        control.sleep(Duration::from_secs(30)).await;
+
+        let large = taking(Duration::from_mins(4));
+        put(&east, 0, "large", &large).await;
+        put(&east, 0, "small", "x").await;
+        control.sleep(Duration::from_mins(1)).await;
+        assert_eq!(texts(&west, FAR, "small").await, ["x"]);
+        assert!(west.node(FAR).await.operator().links().await[0].is_copying);
+
+        // A second copy on the network would take as long again.
+        control.sleep(Duration::from_mins(5)).await;
+        assert!(texts(&west, FAR, "large").await == [large]);
     });
 }
