@@ -416,7 +416,7 @@ async fn finalize(hosts: &AdminHosts, output: Output) -> anyhow::Result<()> {
     let finalized = change::<Finalized>(hosts, "/v1/cluster/finalize", &json!({})).await;
     let finalized = finalized.map_err(|error| unsupported_release(error, "finalize"))?;
     for failure in &finalized.failed_switches {
-        output.warn(&format!("{failure}; finalize again once all members are up"));
+        output.warn(format!("{failure}; finalize again once all members are up"));
     }
 
     let decisions = status.map(|status| status.upgrade_decisions()).unwrap_or_default();

@@ -38,7 +38,6 @@ pub(crate) async fn refuse_if_expected(env: &Env, node: &NodeConfig) -> Result<(
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "the check listens on a real socket")]
 mod tests {
     use super::*;
     use std::net::UdpSocket;

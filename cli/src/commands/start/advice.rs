@@ -27,12 +27,11 @@ pub(super) fn explain(error: NodeError) -> anyhow::Error {
              cluster.founders (--founders 1 for a single node)"
                 .into()
         }
-        NodeError::MemberExpected { .. } => {
+        NodeError::MemberExpected { address, .. } => format!(
             "if there should be a node, mount its disk; if its data is gone, start it with a new join token \
-             (`rondel cluster token`); to start another cluster here anyway, stop the other one, or on loopback set \
-             cluster.founders (--founders 1)"
-                .into()
-        }
+             (`rondel cluster token`); to start another cluster here anyway, {}",
+            if address.ip().is_loopback() { "set cluster.founders (--founders 1)" } else { "stop the other one first" }
+        ),
         NodeError::Start { ref source, .. } => match **source {
             StartError::Transport(transport::StartError::Bind { ref source, .. }) => {
                 format!("{} for listen.cluster or listen.bulk", bind_advice(source))

@@ -13,7 +13,10 @@ use rondel_core::{
     proto::id::NodeId,
     vnode::Storage,
 };
-use std::{collections::BTreeMap, fmt::Write as _};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write as _,
+};
 
 /// This node's state, and a line for each member.
 pub(super) fn status(cluster: &Cluster, program: &Program) -> String {
@@ -55,6 +58,8 @@ fn vnodes(cluster: &Cluster) -> String {
         };
 
         if !lost.is_empty() {
+            // A node may have several slots of one partition.
+            let lost = Vec::from_iter(BTreeSet::from_iter(lost));
             let _ = writeln!(text, "`{service}` has lost acknowledged writes in the partitions {lost:?}");
         }
         if let Some((partition, why)) = failed.first() {
