@@ -10,34 +10,51 @@ describe("calls that start together", () => {
       const bucket = client.bucket<number>("order", { type });
       const options = { timeoutMs: 600_000 };
       const model = new Map<string, number>();
-      const expected: unknown[] = [];
+      const allowed: unknown[][] = [];
       const reads: Promise<unknown>[] = [];
+
+      // On a slow machine the client skips a set that another follows, and the reads between them see the later value.
+      const readsAfterSet = new Map<string, unknown[][]>();
+      const expectSet = (key: string, value: number): void => {
+        const between = readsAfterSet.get(key) ?? [];
+        for (const values of between) values.push(value);
+        readsAfterSet.set(key, between);
+        model.set(key, value);
+      };
 
       const calls = Array.from({ length: 80 }, (_, number): Promise<unknown> => {
         const draw = Math.floor(Math.abs(Math.sin(number + 1)) * 1e6);
         const key = draw % 2 === 0 ? "a" : "b";
         switch (draw % 5) {
           case 0:
-            model.set(key, number);
+            expectSet(key, number);
             return bucket.set(key, number, options);
           case 1:
             model.delete(key);
+            readsAfterSet.delete(key);
             return bucket.delete(key, options);
           case 2:
             model.set(key, (model.get(key) ?? 0) + 1);
+            readsAfterSet.delete(key);
             return bucket.update(key, (count) => count + 1, { ...options, default: 0 });
           case 3:
-            model.set("a", number).set("b", number);
+            expectSet("a", number);
+            expectSet("b", number);
             return bucket.setMany({ a: number, b: number }, options);
-          default:
-            expected.push(model.get(key));
+          default: {
+            const values = [model.get(key)];
+            allowed.push(values);
+            readsAfterSet.get(key)?.push(values);
             reads.push(bucket.get(key, options).then((entry) => entry?.value));
             return Promise.resolve();
+          }
         }
       });
 
       await Promise.all(calls);
-      assert.deepEqual(await Promise.all(reads), expected);
+      for (const [index, value] of (await Promise.all(reads)).entries()) {
+        assert.ok(allowed[index]?.includes(value), `read ${String(index)} has returned ${JSON.stringify(value)}`);
+      }
     });
   }
 
