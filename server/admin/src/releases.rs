@@ -22,6 +22,7 @@ pub const RELEASES: &[Release] = &[
     Release { version: "0.1.3", commit: "1249768", state_format_max: 7 },
     Release { version: "0.1.4", commit: "e978518", state_format_max: 10 },
     Release { version: "0.1.5", commit: "e5449c5", state_format_max: 11 },
+    Release { version: "0.1.6", commit: "0e67a07", state_format_max: 12 },
 ];
 
 /// Returns a sentence for a help text: `step` needs `state_format`, and so rules out a downgrade.

@@ -24,7 +24,7 @@ const SWEEPS: [(Kind, u64, u64); 7] = [
 ];
 
 /// The release from which a cluster is upgraded.
-const PREVIOUS_RELEASE: &str = "e5449c5";
+const PREVIOUS_RELEASE: &str = "0e67a07";
 
 /// The tests in network namespaces that CI does not run, besides the rolling upgrade.
 const NETNS_TESTS: [&str; 7] =
