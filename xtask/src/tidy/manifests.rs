@@ -79,6 +79,8 @@ const MAY_USE: &[(&str, &[&str])] = &[
         ],
     ),
     ("rondel-client", &["rondel-pki", "rondel-proto"]),
+    // A change of core is tested without compiling the crates above it.
+    ("xtask-core-scenarios", &["rondel-core"]),
 ];
 
 /// Crates that do I/O or run tasks, which the pure crates must not use.

@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a failed request fails the test")]
 
-use crate::core::counter::{Add, Count, Total};
+use crate::counter::{Add, Count, Total};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rondel_core::{

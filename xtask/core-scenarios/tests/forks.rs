@@ -3,7 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
-use crate::core::counter::{Add, Count, Total};
+use crate::counter::{Add, Count, Total};
 use rondel_core::{
     consensus::{PropertySet, Wish},
     node::ChangeError,

@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "in a test, what must be there must be there")]
 
-use crate::core::counter::{Add, Count, Total};
+use crate::counter::{Add, Count, Total};
 use rondel_core::{
     request::{Need, RequestError},
     ring::position_of,

@@ -1,6 +1,6 @@
 //! Finalizing an upgrade, and which new clusters begin finalized.
 
-use crate::core::counter::Count;
+use crate::counter::Count;
 use rondel_core::{
     consensus::FORMAT_OF_DELIVERY,
     node::{Builder, ChangeError},

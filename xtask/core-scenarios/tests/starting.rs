@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
-use crate::core::counter::{Add, Count};
+use crate::counter::{Add, Count};
 use futures_util::future::join_all;
 use rondel_core::{
     consensus::PropertySet,

@@ -1,7 +1,7 @@
 //! Writes that one node accepted while the others were down are readable through every node, even before hinted
 //! handoff.
 
-use crate::core::counter::{Add, Count, Total};
+use crate::counter::{Add, Count, Total};
 use futures_util::future::join_all;
 use rondel_core::{
     consensus::Wish,

@@ -7,7 +7,7 @@ mod pacing;
 mod rules;
 mod under_load;
 
-use crate::core::counter::{Add, Count, Total};
+use crate::counter::{Add, Count, Total};
 use rondel_core::{
     request::Need,
     testing::{Shape, Sim, TestCluster},

@@ -1,7 +1,7 @@
 //! Members that lose their disks, are replaced, or are removed while unreachable.
 
 use super::{add, assert_totals, counters};
-use crate::core::counter::{Add, Count, Total};
+use crate::counter::{Add, Count, Total};
 use futures_util::future::join;
 use rondel_core::{
     Cluster,

@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
-use crate::core::counter::{Add, Count};
+use crate::counter::{Add, Count};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use rondel_core::{
     env::Rng,
@@ -33,7 +33,7 @@ struct Total {
 
 impl Stage<Keyed<Count>> for Total {
     fn run(stage: &Msg<Self>, input: &Loaded<Count>) -> Result<(u64, Vec<u8>), Refusal> {
-        match input.item.as_ref().map_or(0, |count| crate::core::counter::Total.read(&count.to_owned())) {
+        match input.item.as_ref().map_or(0, |count| crate::counter::Total.read(&count.to_owned())) {
             13 => Err(Refusal::Because("unlucky".into())),
             666 => panic!("a stage with a bug"),
             total => Ok((total, vec![0; stage.padding.to_native() as usize])),

@@ -1,6 +1,6 @@
 //! Membership events that an application receives.
 
-use crate::core::counter::Count;
+use crate::counter::Count;
 use rondel_core::{
     node::{MemberEvent, MemberEvents},
     testing::{Shape, Sim, TestCluster},

@@ -1,7 +1,7 @@
 //! Ownership handoff under load and faults: every acknowledged update counts exactly once.
 
 use super::counters;
-use crate::core::counter::{Add, Count, Total};
+use crate::counter::{Add, Count, Total};
 use rondel_core::{
     request::{Need, RequestError},
     testing::{Link, Sim, TestCluster},

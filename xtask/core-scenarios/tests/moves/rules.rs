@@ -1,6 +1,6 @@
 //! The rules of ownership handoff: each schedule loses data if one rule is broken.
 
-use crate::core::counter::{Add, Count};
+use crate::counter::{Add, Count};
 use rondel_core::{
     consensus::Wish,
     proto::id::NodeId,

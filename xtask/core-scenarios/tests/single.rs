@@ -1,6 +1,6 @@
 //! A single node: acknowledged writes survive a restart.
 
-use crate::core::counter::{Add, Count, Total};
+use crate::counter::{Add, Count, Total};
 use rondel_core::{
     Cluster,
     env::Env,

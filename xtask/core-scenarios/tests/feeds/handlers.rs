@@ -1,7 +1,7 @@
 //! Change handlers and typed readers.
 
 use super::{DETECTED, Number};
-use crate::core::counter::Count;
+use crate::counter::Count;
 use rondel_core::{
     Cluster,
     feed::{Change, FeedError},

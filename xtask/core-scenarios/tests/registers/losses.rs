@@ -1,7 +1,7 @@
 //! Lost, rolled-back and corrupt replicas, and lost majorities.
 
 use super::*;
-use crate::core::counter::Count;
+use crate::counter::Count;
 use rondel_core::{consensus::Wish, node::ChangeError, vnode::Storage};
 use std::{
     path::Path,

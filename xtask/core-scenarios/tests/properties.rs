@@ -1,6 +1,6 @@
 //! Property sets: named, per-service values that all members agree on.
 
-use crate::core::counter::Count;
+use crate::counter::Count;
 use rondel_core::{
     consensus::{PROPERTY_SET_BYTES_MAX, PropertySet},
     node::ChangeError,

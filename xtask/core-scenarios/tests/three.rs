@@ -1,6 +1,6 @@
 //! Three nodes: writes succeed while one is down, and it catches up afterwards.
 
-use crate::core::counter::{Add, Count, Total};
+use crate::counter::{Add, Count, Total};
 use rondel_core::{
     request::Need,
     testing::{Link, RowKind, Shape, Sim, TestCluster},

@@ -44,3 +44,7 @@ mod upgrades;
 mod vnodes;
 mod watching;
 mod workers;
+
+/// Simulations allocate so often that the system's allocator would make them much slower.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
