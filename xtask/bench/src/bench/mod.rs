@@ -4,23 +4,18 @@
 //! stays meaningful when other processes slow them down. Each round runs all loads in turn, so a drift in the machine's
 //! speed widens the spread of every row instead of biasing one.
 
-mod backup;
 mod bulk;
 pub(crate) mod client;
 pub(crate) mod clock;
 pub(crate) mod cluster;
 mod consistent;
-mod deletes;
 mod interfaces;
 mod large;
-mod lists;
 pub(crate) mod machine;
-mod many;
 mod measure;
 pub(crate) mod metric;
 mod peers;
 mod process;
-mod repairs;
 mod rows;
 mod samples;
 mod security;
@@ -31,7 +26,6 @@ mod testbed;
 mod transactions;
 mod types;
 
-use crate::elastic::figures;
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use client::{CONNECTIONS, DataKind, Load};
@@ -109,18 +103,8 @@ enum Part {
     Bulk(bulk::Options),
     /// Data far larger than memory, beside RocksDB; backups, MapReduce and a replaced node at that size
     Large(large::Options),
-    /// Pages of indexes, listings and exports of a large bucket
-    Lists(lists::Options),
-    /// Tombstone garbage collection of many objects that were deleted while a node was down
-    Deletes(deletes::Options),
-    /// Anti-entropy on equal replicas
-    Repairs(repairs::Options),
-    /// Backup and restore, and their effect on client latency
-    Backup(backup::Options),
     /// Authorization and TLS, and one user's latency while another overloads the cluster
     Security(security::Options),
-    /// A node that joins and leaves, and the effect on client latency
-    Moves(figures::Options),
 }
 
 /// Runs the benchmark and prints its tables.
@@ -134,12 +118,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         Some(Part::Transactions(options)) => return transactions::run(options),
         Some(Part::Bulk(options)) => return bulk::run(options),
         Some(Part::Large(options)) => return large::run(options),
-        Some(Part::Lists(options)) => return lists::run(options),
-        Some(Part::Deletes(options)) => return deletes::run(options),
-        Some(Part::Repairs(options)) => return repairs::run(options),
-        Some(Part::Backup(options)) => return backup::run(options),
         Some(Part::Security(options)) => return security::run(options),
-        Some(Part::Moves(options)) => return figures::run(options),
         None => {}
     }
     let rows = chosen(options.only.as_deref())?;

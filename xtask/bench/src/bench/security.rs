@@ -70,7 +70,7 @@ impl Checks {
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let Options { rounds, seconds, testbed } = options;
     let command = format!("cargo xtask bench security --rounds {rounds} --seconds {seconds}");
-    testbed.run(&command, &[], async |program, cluster| {
+    testbed.run(&command, async |program, cluster| {
         let bench = Bench::prepare(program, cluster, *seconds).await?;
         let mut table = Table { seconds: *seconds, costs: Vec::new(), late: Vec::new() };
         for round in 0..*rounds {

@@ -30,25 +30,18 @@ pub(crate) struct Testbed {
 }
 
 impl Testbed {
-    /// A second cluster beside the first one, with its data in this folder.
-    pub(crate) fn another(&self, program: &Path, parent: &Path) -> Plan {
-        let (program, parent) = (program.to_owned(), parent.to_owned());
-        Plan { program, parent, nodes: NODES, base_port: self.base_port + 10 * NODES, settings: Vec::new() }
-    }
-
     /// Starts a cluster and measures it, and prints the figures.
     ///
-    /// `command` repeats the run. `settings` are `KEY=VALUE` pairs for every node's configuration.
+    /// `command` repeats the run.
     ///
     /// # Errors
     /// As [`with_cluster`].
     pub(crate) fn run<F: fmt::Display>(
         &self,
         command: &str,
-        settings: &[&str],
         measure: impl AsyncFnOnce(&Path, Cluster) -> anyhow::Result<F>,
     ) -> anyhow::Result<()> {
-        let plan = self.plan(settings.iter().map(ToString::to_string).collect())?;
+        let plan = self.plan(Vec::new())?;
         let machine = machine::describe(&plan.parent)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let figures = runtime.block_on(async {

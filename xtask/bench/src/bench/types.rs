@@ -49,7 +49,7 @@ const ROWS: [Row; 5] = [
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let seconds = options.seconds;
     let command = format!("cargo xtask bench types --seconds {seconds}");
-    options.testbed.run(&command, &[], async |program, cluster| {
+    options.testbed.run(&command, async |program, cluster| {
         Ok(Table { seconds, measured: measure_all(seconds, program, &cluster).await? })
     })
 }

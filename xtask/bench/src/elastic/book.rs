@@ -43,8 +43,6 @@ struct KeyState {
 pub(super) struct RequestTiming {
     pub(super) at: Instant,
     pub(super) took: Duration,
-    /// Whether it was a read.
-    pub(super) is_read: bool,
 }
 
 /// A request that failed or has an unknown outcome.
@@ -182,11 +180,11 @@ impl Book {
     }
 
     /// Runs a request and records its latency.
-    pub(super) fn time<T>(&self, is_read: bool, request: impl FnOnce() -> T) -> T {
+    pub(super) fn time<T>(&self, request: impl FnOnce() -> T) -> T {
         let at = Instant::now();
         let answer = request();
         let took = at.elapsed();
-        self.pages().timed.push(RequestTiming { at, took, is_read });
+        self.pages().timed.push(RequestTiming { at, took });
         answer
     }
 

@@ -160,16 +160,16 @@ fn step(
     rng: &mut fastrand::Rng,
     book: &Book,
 ) -> Result<(), RequestError> {
-    let found = book.time(true, || connection.get(key))?;
+    let found = book.time(|| connection.get(key))?;
     book.read(*key, found.content.iter().filter_map(|content| number(&content.value)).collect());
     if rng.u32(..100) < book.deletes() {
         book.begins(*key, None);
-        book.time(false, || connection.delete(key, found.vclock))?;
+        book.time(|| connection.delete(key, found.vclock))?;
         book.ends(*key, None);
     } else {
         let value = book.next_value();
         book.begins(*key, Some(value));
-        book.time(false, || connection.put(key, value, found.vclock))?;
+        book.time(|| connection.put(key, value, found.vclock))?;
         book.ends(*key, Some(value));
     }
     Ok(())

@@ -9,7 +9,6 @@
 
 mod book;
 mod client;
-pub(crate) mod figures;
 pub(crate) mod links;
 pub(crate) mod proxy;
 pub(crate) mod upgrade;
@@ -89,16 +88,6 @@ async fn play(
     dir: PathBuf,
     script_of: impl AsyncFnOnce(&mut Script) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    play_for(options, program, dir, script_of).await.map(drop)
-}
-
-/// Like [`play`], but returns the clients' history and the timing of each step.
-async fn play_for(
-    options: &Options,
-    program: &Path,
-    dir: PathBuf,
-    script_of: impl AsyncFnOnce(&mut Script) -> anyhow::Result<()>,
-) -> anyhow::Result<(Summary, Vec<Step>)> {
     let book = Arc::new(Book::new(options.keys));
     let clients: Vec<_> = (0..options.clients)
         .map(|client| {
@@ -117,9 +106,7 @@ async fn play_for(
     played?;
     let read = book.clone();
     tokio::task::spawn_blocking(move || read_all(&dir, &read)).await??;
-    let summary = book.summary();
-    judge(&summary, (&losses, &earlier), &steps)?;
-    Ok((summary, steps))
+    judge(&book.summary(), (&losses, &earlier), &steps)
 }
 
 /// Reads and verifies every key that was ever written.
@@ -161,7 +148,7 @@ fn judge(summary: &Summary, (losses, earlier): (&[Loss], &[Loss]), steps: &[Step
     for Step { what, began, ended } in steps {
         let within = summary.timed.iter().filter(|timed| (began..ended).contains(&&timed.at));
         let times: Vec<Duration> = within.map(|timed| timed.took).collect();
-        let at = |thousandth| figures::percentile(times.clone(), thousandth);
+        let at = |thousandth| percentile(times.clone(), thousandth);
         let seconds = (*ended - *began).as_secs_f64();
         println!("{what:<52} {seconds:>8.1} {:>9} {:>9.1} {:>9.1}", times.len(), at(500), at(999));
     }
@@ -195,6 +182,13 @@ fn judge(summary: &Summary, (losses, earlier): (&[Loss], &[Loss]), steps: &[Step
     ensure!(wrong.is_empty(), "{} answers were wrong", wrong.len());
     ensure!(failed.is_empty(), "{} requests failed though enough nodes were up", failed.len());
     Ok(())
+}
+
+/// A percentile, given in thousandths, in milliseconds.
+fn percentile(mut times: Vec<Duration>, thousandth: usize) -> f64 {
+    times.sort_unstable();
+    let index = (times.len() * thousandth / 1000).min(times.len().saturating_sub(1));
+    times.get(index).map_or(0.0, |took| took.as_secs_f64() * 1000.0)
 }
 
 /// Performs the operator's steps, and records them.

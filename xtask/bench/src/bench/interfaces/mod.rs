@@ -41,7 +41,7 @@ pub(crate) struct Options {
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let seconds = options.seconds;
     let command = format!("cargo xtask bench interfaces --seconds {seconds}");
-    options.testbed.run(&command, &[], async |program, cluster| {
+    options.testbed.run(&command, async |program, cluster| {
         let mut create = Command::new(program);
         create.args([
             "bucket-type",
