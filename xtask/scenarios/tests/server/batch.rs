@@ -1,8 +1,7 @@
 //! Batches over Protocol Buffers: results per key, order, permissions, rate limits and size limits.
 
-use crate::server::{ask, connect, listen};
+use crate::server::{ask, connect, guard_of, listen};
 use bytes::{Bytes, BytesMut};
-use metrics::NoopRecorder;
 use rondel_access::{Access, Limited, Permission, Quota, Target};
 use rondel_core::testing::{Shape, Sim, TestCluster};
 use rondel_dt::DtVnode;
@@ -13,12 +12,7 @@ use rondel_proto::riak::{
     messages::*,
     pbc,
 };
-use rondel_server::{
-    Guard,
-    audit::Audit,
-    pbc::PbLimits,
-    tls::{Tls, TlsFiles},
-};
+use rondel_server::pbc::PbLimits;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
@@ -41,10 +35,8 @@ fn run(nodes: u32, test: impl AsyncFnOnce(&mut Session)) {
     sim.run_until(async {
         cluster.form().await;
         let node = cluster.node(0).await;
-        let (env, access) = (node.env(), Access::new(&node, false));
-        let tls = Tls::new(env, TlsFiles::default(), vec!["localhost".into()], &NoopRecorder);
-        let guard = Guard::new(env, access.clone(), tls, Audit::new(env, None, &NoopRecorder).unwrap(), &[]);
-        listen(&node, guard, PbLimits::default());
+        let access = Access::new(&node, false);
+        listen(&node, guard_of(&node, &access), PbLimits::default());
         let (stream, kv) = (connect(cluster.control(), 0).unwrap(), Client::new(&node, Config::default()));
         test(&mut Session { stream, access, kv, cluster, bulk: false }).await;
     });

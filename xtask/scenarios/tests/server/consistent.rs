@@ -1,7 +1,6 @@
 //! Strongly consistent buckets in key queries, totals and quotas.
 
-use crate::server::{connect, keys_of, listen};
-use metrics::NoopRecorder;
+use crate::server::{connect, guard_of, keys_of, listen};
 use rondel_access::{Access, Limited, Quota, Target};
 use rondel_core::testing::{Shape, Sim, TestCluster};
 use rondel_dt::DtVnode;
@@ -9,9 +8,7 @@ use rondel_kv::{Bucket, Client, Config, ConsistentObject, KvVnode, PropsChange, 
 use rondel_proto::riak::messages::{RpbContent, RpbDelReq, RpbPutReq};
 use rondel_server::{
     Guard, Principal,
-    audit::Audit,
     pbc::{KvService, PbLimits, PbService as _},
-    tls::{Tls, TlsFiles},
     usage::Usage,
 };
 use std::time::Duration;
@@ -29,10 +26,10 @@ fn consistent_keys_are_listed_and_count_towards_quotas() {
     sim.run_until(async {
         cluster.form().await;
         let node = cluster.node(0).await;
-        let (env, access, kv) =
-            (node.env(), Access::new(&node, false), Client::new(&node, Config::default()));
-        let tls = Tls::new(env, TlsFiles::default(), vec!["localhost".into()], &NoopRecorder);
-        let guard = Guard::new(env, access.clone(), tls, Audit::new(env, None, &NoopRecorder).unwrap(), &[]);
+        let env = node.env();
+        let access = Access::new(&node, false);
+        let kv = Client::new(&node, Config::default());
+        let guard = guard_of(&node, &access);
         let (pb, who) = (KvService::new(&node, kv.clone(), guard), Principal::default());
         let consistent = PropsChange::from_json(&serde_json::json!({ "consistent": true })).unwrap();
         kv.create_type(b"locks", &consistent).await.unwrap();

@@ -2,7 +2,7 @@
 
 mod failures;
 
-use super::{PORT, connect};
+use super::{PORT, connect, guard_of};
 use bytes::{Bytes, BytesMut};
 use futures_util::future::{join, join_all};
 use metrics::NoopRecorder;
@@ -16,9 +16,7 @@ use rondel_kv::{Client, Config, ConsistentObject, KvVnode, PropsChange, VnodeCon
 use rondel_proto::riak::{ErrorCode, feed::*, messages::*};
 use rondel_server::{
     Guard, Principal,
-    audit::Audit,
     pbc::{KvService, PbLimits, PbMetrics, PbService as _, serve},
-    tls::{Tls, TlsFiles},
 };
 use serde_json::json;
 use std::time::Duration;
@@ -214,11 +212,9 @@ struct Node {
 
 impl Node {
     fn of(node: &Cluster) -> Self {
-        let env = node.env();
         let access = Access::new(node, false);
         let kv = Client::new(node, Config::default());
-        let tls = Tls::new(env, TlsFiles::default(), vec!["localhost".into()], &NoopRecorder);
-        let guard = Guard::new(env, access.clone(), tls, Audit::new(env, None, &NoopRecorder).unwrap(), &[]);
+        let guard = guard_of(node, &access);
         Self { access, pb: KvService::new(node, kv.clone(), guard), kv }
     }
 

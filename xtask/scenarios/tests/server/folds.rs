@@ -1,7 +1,7 @@
 //! Bucket folds, which `rondel kv export` uses: prefetched objects equal those that gets return.
 
+use crate::server::guard_of;
 use futures_util::{TryStreamExt as _, future::join_all};
-use metrics::NoopRecorder;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use rondel_access::{Access, Limited, Month, Permission, Quota, Target};
 use rondel_core::testing::{Shape, Sim, TestCluster};
@@ -10,9 +10,7 @@ use rondel_kv::{Bucket, Client, Config, Content, KvVnode, PropsChange, PutOption
 use rondel_proto::riak::messages::*;
 use rondel_server::{
     Guard, Principal,
-    audit::Audit,
     pbc::{KvService, PbService as _},
-    tls::{Tls, TlsFiles},
 };
 use std::{sync::Arc, time::Duration};
 
@@ -43,10 +41,9 @@ fn run(test: impl AsyncFnOnce(&TestCluster, Node)) {
         // Node 2 has no client, so it lacks the prefetch stage like a node of an earlier release.
         drop(Client::new(&cluster.node(1).await, Config::default()));
         let node = cluster.node(0).await;
-        let (env, access, kv) =
-            (node.env(), Access::new(&node, false), Client::new(&node, Config::default()));
-        let tls = Tls::new(env, TlsFiles::default(), vec!["localhost".into()], &NoopRecorder);
-        let guard = Guard::new(env, access.clone(), tls, Audit::new(env, None, &NoopRecorder).unwrap(), &[]);
+        let access = Access::new(&node, false);
+        let kv = Client::new(&node, Config::default());
+        let guard = guard_of(&node, &access);
         let node = Node { pb: KvService::new(&node, kv.clone(), guard.clone()), access, guard, kv, metrics };
         node.set_props(serde_json::json!({ "allow_mult": true })).await;
         node.put_all("old").await;

@@ -22,6 +22,7 @@ mod transactions;
 
 use bytes::{Buf, BytesMut};
 use metrics::NoopRecorder;
+use rondel_access::Access;
 use rondel_core::{
     Cluster,
     node::{Builder, NodeConfig},
@@ -32,7 +33,9 @@ use rondel_kv::{Client, Config, KvVnode, PropsChange, VnodeConfig};
 use rondel_proto::riak::{Coded, messages::*, pbc};
 use rondel_server::{
     Guard, NodeServices,
+    audit::Audit,
     pbc::{KvService, PbLimits, PbMetrics, serve_with},
+    tls::{Tls, TlsFiles},
 };
 use std::{io, sync::Arc, time::Duration};
 use tokio::{
@@ -85,6 +88,13 @@ fn with_listeners<F: Future<Output = ()>>(
         test(cluster).await;
     });
     sim.trace_hash()
+}
+
+/// A guard that enforces the users and quotas of `access`, and keeps no audit log.
+fn guard_of(node: &Cluster, access: &Access) -> Guard {
+    let env = node.env();
+    let tls = Tls::new(env, TlsFiles::default(), vec!["localhost".into()], &NoopRecorder);
+    Guard::new(env, access.clone(), tls, Audit::new(env, None, &NoopRecorder).unwrap(), &[])
 }
 
 /// Serves Protocol Buffers on a node until it ends.

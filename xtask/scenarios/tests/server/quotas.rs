@@ -1,6 +1,6 @@
 //! Quotas in a cluster that shares its measurements, and the search for large buckets.
 
-use metrics::NoopRecorder;
+use crate::server::guard_of;
 use rondel_access::{Access, DemandVnode, Limited, Quota, Target};
 use rondel_core::{
     Cluster,
@@ -12,10 +12,8 @@ use rondel_dt::DtVnode;
 use rondel_kv::{Bucket, Client, Config, Content, KvVnode, PropsChange, PutOptions, VnodeConfig};
 use rondel_proto::riak::messages::{RpbContent, RpbPutReq};
 use rondel_server::{
-    Guard, Principal,
-    audit::Audit,
+    Principal,
     pbc::{KvService, PbService as _},
-    tls::{Tls, TlsFiles},
     usage::Usage,
 };
 use std::{collections::BTreeMap, time::Duration};
@@ -44,9 +42,9 @@ struct Listener {
 
 impl Listener {
     fn of(node: &Cluster) -> Self {
-        let (env, access, kv) = (node.env(), Access::new(node, false), Client::new(node, Config::default()));
-        let tls = Tls::new(env, TlsFiles::default(), vec!["localhost".into()], &NoopRecorder);
-        let guard = Guard::new(env, access.clone(), tls, Audit::new(env, None, &NoopRecorder).unwrap(), &[]);
+        let access = Access::new(node, false);
+        let kv = Client::new(node, Config::default());
+        let guard = guard_of(node, &access);
         Self { access, pb: KvService::new(node, kv.clone(), guard), kv }
     }
 

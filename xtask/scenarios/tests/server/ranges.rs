@@ -1,9 +1,8 @@
 //! Range reads over Protocol Buffers, and touches.
 
-use crate::server::{connect, listen};
+use crate::server::{connect, guard_of, listen};
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join3;
-use metrics::NoopRecorder;
 use rondel_access::{Access, Limited, Permission, Quota, Target};
 use rondel_core::testing::{Shape, Sim, TestCluster};
 use rondel_dt::DtVnode;
@@ -16,12 +15,7 @@ use rondel_proto::riak::{
     pbc,
     range::{self, RangeSelect, RondelRangeReq, RondelRangeResp},
 };
-use rondel_server::{
-    Guard,
-    audit::Audit,
-    pbc::PbLimits,
-    tls::{Tls, TlsFiles},
-};
+use rondel_server::pbc::PbLimits;
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -43,11 +37,8 @@ fn run(nodes: u32, test: impl AsyncFnOnce(&RangeCluster)) {
     sim.run_until(async {
         cluster.form().await;
         let node = cluster.node(0).await;
-        let env = node.env();
         let access = Access::new(&node, false);
-        let tls = Tls::new(env, TlsFiles::default(), vec!["localhost".into()], &NoopRecorder);
-        let guard = Guard::new(env, access.clone(), tls, Audit::new(env, None, &NoopRecorder).unwrap(), &[]);
-        listen(&node, guard, PbLimits::default());
+        listen(&node, guard_of(&node, &access), PbLimits::default());
         test(&RangeCluster { access, kv: Client::new(&node, Config::default()), cluster }).await;
     });
 }

@@ -7,8 +7,8 @@ mod items;
 mod turns;
 mod visibility;
 
+use crate::server::guard_of;
 use futures_util::future::join;
-use metrics::NoopRecorder;
 use rondel_access::Access;
 use rondel_core::{
     Cluster,
@@ -22,9 +22,7 @@ use rondel_kv::{Bucket, Client, Config, ConsistentObject, Hooks, KvVnode, PropsC
 use rondel_proto::riak::{ErrorCode, RiakError, messages::*, transaction::*};
 use rondel_server::{
     Guard, Principal,
-    audit::Audit,
     pbc::{KvService, PbService as _},
-    tls::{Tls, TlsFiles},
 };
 use serde_json::{Value, json};
 use std::{fmt::Debug, time::Duration};
@@ -58,11 +56,9 @@ struct Node {
 
 impl Node {
     fn new(cluster: Cluster, hooks: Hooks) -> Self {
-        let env = cluster.env();
         let access = Access::new(&cluster, false);
         let kv = Client::new(&cluster, Config { hooks, ..Config::default() });
-        let tls = Tls::new(env, TlsFiles::default(), vec!["localhost".into()], &NoopRecorder);
-        let guard = Guard::new(env, access.clone(), tls, Audit::new(env, None, &NoopRecorder).unwrap(), &[]);
+        let guard = guard_of(&cluster, &access);
         Self { pb: KvService::new(&cluster, kv.clone(), guard.clone()), cluster, access, guard, kv }
     }
 

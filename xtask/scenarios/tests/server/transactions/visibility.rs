@@ -2,6 +2,7 @@
 
 use super::*;
 use futures_util::TryStreamExt as _;
+use metrics::NoopRecorder;
 use rondel_kv::{ListOptions, QueryOptions, Terms};
 use rondel_proto::riak::feed::*;
 use rondel_search::{QueryText, Request, Search};
