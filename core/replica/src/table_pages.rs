@@ -1,4 +1,4 @@
-//! Paced range scans for background work.
+//! Range scans in pages, for background work.
 
 use crate::{
     dispatch::Shared,
@@ -8,13 +8,14 @@ use bytes::Bytes;
 use rondel_proto::id::Position;
 use std::{sync::Arc, time::Instant};
 
-/// Rows per page.
+/// The default bounds of a page.
 const ROWS_AT_ONCE: usize = 256;
 const BYTES_AT_ONCE: usize = 1 << 20;
 
-/// A cursor that reads a range of a table in pages.
+/// A cursor that reads a range of a table in pages. After an error, it reads the same page again.
 pub struct TablePages {
-    query: Option<RangeQuery>,
+    query: RangeQuery,
+    is_done: bool,
     /// When the previous page was returned.
     given: Option<Instant>,
 }
@@ -23,7 +24,34 @@ impl TablePages {
     pub fn new(table: TableId, (first, last): (Position, Position)) -> Self {
         let query =
             RangeQuery { table, first, last, after: None, rows_max: ROWS_AT_ONCE, bytes_max: BYTES_AT_ONCE };
-        Self { query: Some(query), given: None }
+        Self { query, is_done: false, given: None }
+    }
+
+    pub fn all(table: TableId) -> Self {
+        Self::new(table, (Position(0), Position(u64::MAX)))
+    }
+
+    #[must_use]
+    pub fn with_page_size(self, rows_max: usize, bytes_max: usize) -> Self {
+        Self { query: RangeQuery { rows_max, bytes_max, ..self.query }, ..self }
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.is_done
+    }
+
+    /// Returns the next page at once. The last page may be empty.
+    pub async fn next_unpaced(
+        &mut self,
+        store: &dyn Store,
+    ) -> Result<Option<Vec<(RowKey, Bytes)>>, StoreError> {
+        if self.is_done {
+            return Ok(None);
+        }
+
+        let slice = store.range(self.query.clone()).await?;
+        self.advance(&slice.rows, slice.end);
+        Ok(Some(slice.rows))
     }
 
     /// Returns the next page. To leave time for clients, it first sleeps as long as the previous page took to process.
@@ -32,9 +60,10 @@ impl TablePages {
         shared: &Shared,
         store: &Arc<dyn Store>,
     ) -> Result<Option<Vec<(RowKey, Bytes)>>, StoreError> {
-        let Some(query) = self.pause(shared).await else { return Ok(None) };
-        let slice = store.range(query.clone()).await?;
-        Ok(self.advance(shared, query, slice.rows, slice.end))
+        self.pause(shared).await;
+        let rows = self.next_unpaced(&**store).await?;
+        self.given = Some(shared.env.now());
+        Ok(rows.filter(|rows| !rows.is_empty()))
     }
 
     /// Like [`TablePages::next`], without reading the value log. The unread values still bound the size of a page.
@@ -43,10 +72,15 @@ impl TablePages {
         shared: &Shared,
         store: &Arc<dyn Store>,
     ) -> Result<Option<Vec<RowKey>>, StoreError> {
-        let Some(query) = self.pause(shared).await else { return Ok(None) };
-        let slice = store.scan(query.clone(), Arc::new(|_, _| false)).await?;
-        let rows = self.advance(shared, query, slice.rows, slice.end);
-        Ok(rows.map(|rows| rows.into_iter().map(|(at, _)| at).collect()))
+        if self.is_done {
+            return Ok(None);
+        }
+
+        self.pause(shared).await;
+        let slice = store.scan(self.query.clone(), Arc::new(|_, _| false)).await?;
+        self.advance(&slice.rows, slice.end);
+        self.given = Some(shared.env.now());
+        Ok((!slice.rows.is_empty()).then(|| slice.rows.into_iter().map(|(at, _)| at).collect()))
     }
 
     /// Omits the sleep before the next page, for a caller that has spent the time on other paced work.
@@ -54,27 +88,18 @@ impl TablePages {
         self.given = None;
     }
 
-    /// Returns the query for the next page once that is due.
-    async fn pause(&mut self, shared: &Shared) -> Option<RangeQuery> {
-        let query = self.query.take()?;
-        if let Some(given) = self.given {
+    async fn pause(&self, shared: &Shared) {
+        if !self.is_done
+            && let Some(given) = self.given
+        {
             shared.env.sleep(shared.env.now() - given).await;
         }
-        Some(query)
     }
 
-    fn advance<T>(
-        &mut self,
-        shared: &Shared,
-        query: RangeQuery,
-        rows: Vec<(RowKey, T)>,
-        is_end: bool,
-    ) -> Option<Vec<(RowKey, T)>> {
-        let (last, _) = rows.last()?;
-        if !is_end {
-            self.query = Some(RangeQuery { after: Some((last.position, last.key.clone())), ..query });
+    fn advance<T>(&mut self, rows: &[(RowKey, T)], is_end: bool) {
+        match rows.last() {
+            Some((last, _)) if !is_end => self.query.after = Some((last.position, last.key.clone())),
+            _ => self.is_done = true,
         }
-        self.given = Some(shared.env.now());
-        Some(rows)
     }
 }

@@ -8,14 +8,14 @@ use crate::{
     handoff::turn,
     reply::{Failure, FailureCode, ReplyTo},
     store::{
-        RangeQuery, RowKey, TableId, Write,
+        RowKey, TableId, Write,
         row::{Body, Row},
     },
+    table_pages::TablePages,
     vnode::service::{items_table, quarantine_table},
 };
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use rondel_proto::id::Position;
 use std::{sync::Arc, time::Duration};
 
 const SLICE_ROWS_MAX: usize = 1024;
@@ -69,29 +69,27 @@ async fn renew(shared: &Arc<Shared>, service: usize, at: RowKey) {
 struct Slices<'a> {
     shared: &'a Arc<Shared>,
     service: usize,
-    /// The query for the next slice; `None` at the end.
-    query: Option<RangeQuery>,
+    pages: TablePages,
 }
 
 impl<'a> Slices<'a> {
     fn new(shared: &'a Arc<Shared>, service: usize, table: TableId) -> Self {
-        let (first, last) = (Position(0), Position(u64::MAX));
-        let (rows_max, bytes_max) = (SLICE_ROWS_MAX, SLICE_BYTES_MAX);
-        let query = Some(RangeQuery { table, first, last, after: None, rows_max, bytes_max });
-        Self { shared, service, query }
+        let pages = TablePages::all(table).with_page_size(SLICE_ROWS_MAX, SLICE_BYTES_MAX);
+        Self { shared, service, pages }
     }
 
     async fn next(&mut self) -> Result<Option<Vec<(RowKey, Bytes)>>, Failure> {
-        let Some(query) = self.query.take() else { return Ok(None) };
+        if self.pages.is_done() {
+            return Ok(None);
+        }
+
         let store = self.shared.store(self.shared.master.services[self.service].storage);
         turn::comes(&self.shared.env, &**store).await;
-        let slice = store.range(query.clone()).await;
-        let slice = slice.map_err(|error| Failure::because(FailureCode::StoreFailed, error))?;
-        if let Some((at, _)) = slice.rows.last().filter(|_| !slice.end) {
-            self.query = Some(RangeQuery { after: Some((at.position, at.key.clone())), ..query });
-        }
-        let bytes: usize = slice.rows.iter().map(|(_, row)| row.len()).sum();
+        let rows = self.pages.next_unpaced(&**store).await;
+        let rows = rows.map_err(|error| Failure::because(FailureCode::StoreFailed, error))?;
+
+        let bytes: usize = rows.iter().flatten().map(|(_, row)| row.len()).sum();
         self.shared.handoff.transfer_limit.take(&self.shared.env, bytes as u64).await;
-        Ok(Some(slice.rows))
+        Ok(rows)
     }
 }

@@ -15,7 +15,7 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
-use rondel_proto::{boxed, id::Position};
+use rondel_proto::boxed;
 use std::{sync::Arc, time::Duration};
 
 const ROWS_AT_ONCE: usize = 16;
@@ -29,7 +29,7 @@ pub(crate) async fn pass(
     values: &ValueSchema,
 ) -> Result<usize, RegisterError> {
     let of = &shared.master.services[service];
-    let mut pages = TablePages::new(items_table(of.code), (Position(0), Position(u64::MAX)));
+    let mut pages = TablePages::all(items_table(of.code));
     let mut found = 0;
     let mut last_error = None;
 

@@ -6,9 +6,10 @@ use crate::{
     dispatch::Shared,
     ring::Position,
     store::{
-        RangeQuery, RowKey, Store, StoreError, TableId, Write,
+        RowKey, Store, StoreError, TableId, Write,
         row::{Body, Row, RowError},
     },
+    table_pages::TablePages,
     vnode::{
         entries::item_of,
         lane::batch::has_entry,
@@ -182,21 +183,10 @@ fn owns(shared: &Shared, position: Position, n: u8) -> bool {
 }
 
 async fn walk(store: &Arc<dyn Store>, table: TableId) -> Result<Vec<(RowKey, Bytes)>, StoreError> {
-    let mut rows: Vec<(RowKey, Bytes)> = Vec::new();
-    loop {
-        let slice = store
-            .range(RangeQuery {
-                table,
-                first: Position(0),
-                last: Position(u64::MAX),
-                after: rows.last().map(|(at, _)| (at.position, at.key.clone())),
-                rows_max: SLICE_ROWS_MAX,
-                bytes_max: SLICE_BYTES_MAX,
-            })
-            .await?;
-        rows.extend(slice.rows);
-        if slice.end {
-            return Ok(rows);
-        }
+    let mut pages = TablePages::all(table).with_page_size(SLICE_ROWS_MAX, SLICE_BYTES_MAX);
+    let mut rows = Vec::new();
+    while let Some(page) = pages.next_unpaced(&**store).await? {
+        rows.extend(page);
     }
+    Ok(rows)
 }

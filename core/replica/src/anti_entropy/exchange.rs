@@ -21,7 +21,8 @@ use crate::{
     handoff::transfer::{Transfer, TransferKind},
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::{Arcs, Occupant, Partition, PartitionSlots, REPLICAS_MAX},
-    store::{CellSums, Gap, RangeQuery, RowKey, cell_of, range_of_cell, row::Share},
+    store::{CellSums, Gap, RowKey, cell_of, range_of_cell, row::Share},
+    table_pages::TablePages,
     topology::Topology,
     vnode::{Storage, master::core_message, service::items_table},
     worker_names,
@@ -391,32 +392,19 @@ impl Exchange {
         only_missing: bool,
     ) {
         let of = &self.shared.master.services[service];
-        let first = first.max(partition.first());
-        let mut after = None;
-        loop {
-            let query = RangeQuery {
-                table: items_table(of.code),
-                first,
-                last: last.min(partition.last()),
-                after: after.take(),
-                rows_max: SLICE_ROWS_MAX,
-                bytes_max: SLICE_BYTES_MAX,
-            };
-            // A stopped store reports its failure elsewhere.
-            let Ok(slice) = self.store(service).range(query).await else { return };
-            after = slice.rows.last().map(|(at, _)| (at.position, at.key.clone())).filter(|_| !slice.end);
-            let bytes: usize = slice.rows.iter().map(|(_, row)| row.len()).sum();
+        let range = (first.max(partition.first()), last.min(partition.last()));
+        let mut pages =
+            TablePages::new(items_table(of.code), range).with_page_size(SLICE_ROWS_MAX, SLICE_BYTES_MAX);
+
+        // A stopped store reports its failure elsewhere.
+        while let Ok(Some(rows)) = pages.next_unpaced(&**self.store(service)).await {
+            let bytes: usize = rows.iter().map(|(_, row)| row.len()).sum();
             self.shared.handoff.transfer_limit.take(&self.shared.env, bytes as u64).await;
-            let wanted = slice
-                .rows
-                .into_iter()
-                .filter(|(_, row)| !only_missing || Share::of(row) == Share::Undigested);
+            let wanted =
+                rows.into_iter().filter(|(_, row)| !only_missing || Share::of(row) == Share::Undigested);
             stream::iter(wanted)
                 .for_each_concurrent(WRITTEN_AT_ONCE, |(at, _)| self.digest_row(topology, service, at))
                 .await;
-            if after.is_none() {
-                return;
-            }
         }
     }
 

@@ -26,6 +26,7 @@ use crate::{
         RangeQuery, RowKey, StoreError, TableId, Write,
         row::{Body, Row},
     },
+    table_pages::TablePages,
     topology::Topology,
     vnode::{
         Absorbed, Digest, Storage,
@@ -218,10 +219,9 @@ pub async fn process_quarantine<F: Future<Output = Result<bool, Failure>>>(
 
     let mut count = 0;
     for of in services {
-        let mut after = None;
-        loop {
-            let all = (Position(0), Position(u64::MAX));
-            let (rows, next) = rows(shared, quarantine_table(of.code), all, after).await?;
+        let mut pages =
+            TablePages::all(quarantine_table(of.code)).with_page_size(ROWS_AT_ONCE, BYTES_AT_ONCE);
+        while let Some(rows) = pages.next_unpaced(&*shared.durable).await.map_err(failed)? {
             for (at, value) in rows {
                 if what == QuarantineAction::Restore {
                     let topology = shared.topology().ok_or_else(|| Failure::new(FailureCode::NotServing))?;
@@ -250,10 +250,6 @@ pub async fn process_quarantine<F: Future<Output = Result<bool, Failure>>>(
                     shared.durable.apply(vec![Write { at, value: None }]).map_err(failed)?;
                 }
                 count += 1;
-            }
-            after = next;
-            if after.is_none() {
-                break;
             }
         }
     }

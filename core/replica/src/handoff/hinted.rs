@@ -20,9 +20,10 @@ use crate::{
     request::read::{self, ReadSpec},
     ring::{Occupant, Partition},
     store::{
-        Peek, RangeQuery, RowKey, Store, StoreError, TableId,
+        Peek, RowKey, Store, StoreError,
         row::{Body, Row},
     },
+    table_pages::TablePages,
     topology::Topology,
     vnode::{
         Digest, SlotOf,
@@ -33,10 +34,7 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::future::select;
-use rondel_proto::{
-    frame::{Head, flags},
-    id::Position,
-};
+use rondel_proto::frame::{Head, flags};
 use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
 /// Pause between walks while hints or stray replicas are left.
@@ -135,29 +133,6 @@ pub struct HintWalk {
     pub service: usize,
 }
 
-/// A cursor that reads a table in slices.
-struct Rows<'a> {
-    store: &'a dyn Store,
-    /// The query for the next slice; `None` at the end.
-    query: Option<RangeQuery>,
-}
-
-impl Rows<'_> {
-    /// Sets the size of the following slices.
-    fn by(&mut self, rows_max: usize, bytes_max: usize) {
-        self.query = self.query.take().map(|query| RangeQuery { rows_max, bytes_max, ..query });
-    }
-
-    async fn next(&mut self) -> Result<Option<Vec<(RowKey, Bytes)>>, StoreError> {
-        let Some(query) = self.query.take() else { return Ok(None) };
-        let slice = self.store.range(query.clone()).await?;
-        if let Some((at, _)) = slice.rows.last().filter(|_| !slice.end) {
-            self.query = Some(RangeQuery { after: Some((at.position, at.key.clone())), ..query });
-        }
-        Ok(Some(slice.rows))
-    }
-}
-
 /// A hint row, with the value that it had when it was read.
 pub struct Hint {
     pub row: RowKey,
@@ -184,8 +159,9 @@ enum NoCopy {
 
 impl HintWalk {
     async fn count(&self, left: &mut BTreeMap<SlotOf, u64>) -> Result<(), StoreError> {
-        let mut rows = self.rows_of(hints_table(self.code()), Position(0), Position(u64::MAX));
-        while let Some(slice) = rows.next().await? {
+        let mut pages =
+            TablePages::all(hints_table(self.code())).with_page_size(SLICE_ROWS_MAX, SLICE_BYTES_MAX);
+        while let Some(slice) = pages.next_unpaced(&**self.store()).await? {
             for hint in slice.into_iter().filter_map(|(row, value)| self.hint(row, value)) {
                 let partition = self.topology.partition(hint.item.position);
                 *left.entry((partition, hint.slot)).or_default() += 1;
@@ -377,12 +353,6 @@ impl HintWalk {
                 None
             }
         }
-    }
-
-    fn rows_of(&self, table: TableId, first: Position, last: Position) -> Rows<'_> {
-        let (rows_max, bytes_max) = (SLICE_ROWS_MAX, SLICE_BYTES_MAX);
-        let query = RangeQuery { table, first, last, after: None, rows_max, bytes_max };
-        Rows { store: &**self.store(), query: Some(query) }
     }
 
     pub fn store(&self) -> &Arc<dyn Store> {

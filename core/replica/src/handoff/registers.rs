@@ -20,9 +20,10 @@ use crate::{
     },
     ring::{self, Partition},
     store::{
-        RangeQuery, RowKey, StoreError,
+        RowKey, StoreError,
         row::{Body, Row},
     },
+    table_pages::TablePages,
     topology::Topology,
     vnode::{Digest, RegisterOp, service::items_table},
 };
@@ -214,21 +215,13 @@ impl Fetch<'_> {
     async fn purge(&self, service: usize, sources: &[Source], lost: &[u8]) -> Result<(), Failure> {
         let (shared, topology, partition) = (self.shared, self.topology, self.partition);
         let (of, part) = (&shared.master.services[service], Part { service, partition, slot: 0 });
+        let mut pages = TablePages::new(items_table(of.code), partition.positions().into_inner())
+            .with_page_size(compare::ROWS_MAX, compare::BYTES_MAX);
         let mut after = None;
-        loop {
-            let query = RangeQuery {
-                table: items_table(of.code),
-                first: partition.first(),
-                last: partition.last(),
-                after: after.clone(),
-                rows_max: compare::ROWS_MAX,
-                bytes_max: compare::BYTES_MAX,
-            };
-            let slice = shared.durable.range(query).await;
-            let slice = slice.map_err(store_failed)?;
-            let upto = slice.rows.last().map(|(at, _)| (at.position, at.key.clone()));
+        while let Some(rows) = pages.next_unpaced(&*shared.durable).await.map_err(store_failed)? {
+            let upto = rows.last().map(|(at, _)| (at.position, at.key.clone()));
             let mut suspects: Vec<(DetachedRegister, Digest)> = Vec::new();
-            for (at, bytes) in slice.rows {
+            for (at, bytes) in rows {
                 let Ok(Row { n_val, body: Body::Item(item), .. }) = of.row(&at, &bytes, false) else {
                     shared.durable.note_damaged(at);
                     return Err(not_ready("this node must first repair a corrupt register"));
@@ -257,11 +250,9 @@ impl Fetch<'_> {
             }
             let purge = |(row, digest)| purge_row(shared, topology, row, digest);
             stream::iter(suspects.into_iter().map(Ok)).try_for_each_concurrent(ROWS_AT_ONCE, purge).await?;
-            if slice.end {
-                return Ok(());
-            }
             after = upto;
         }
+        Ok(())
     }
 }
 

@@ -11,9 +11,10 @@ use crate::{
     reply::{Failure, FailureCode},
     ring::{Partition, REPLICAS_MAX},
     store::{
-        CellSums, RangeQuery, RowKey, StoreError, range_of_cell,
+        CellSums, RowKey, StoreError, range_of_cell,
         row::{Body, Row},
     },
+    table_pages::TablePages,
     topology::Topology,
     vnode::{master::core_message, service::items_table},
 };
@@ -122,19 +123,12 @@ pub async fn rows(
     comparable(shared, topology, service, partition.index()).ok_or_else(not_now)?;
     let (of, known) = (&shared.master.services[service], digests.into_iter().collect::<FxHashSet<u64>>());
     let (mut found, mut bytes) = (LinkRows { upto: last, unread: 0, rows: Vec::new() }, 0);
-    let (mut after, mut reached) = (None, None);
-    loop {
-        let query = RangeQuery {
-            table: items_table(of.code),
-            first,
-            last,
-            after: after.take(),
-            rows_max: ROWS_MAX,
-            bytes_max: BYTES_MAX,
-        };
-        let slice = read_in_time(shared, shared.store(of.storage).range(query)).await?;
-        after = slice.rows.last().map(|(at, _)| (at.position, at.key.clone()));
-        for (number, (at, row)) in slice.rows.into_iter().enumerate() {
+    let store = &**shared.store(of.storage);
+    let mut pages = TablePages::new(items_table(of.code), (first, last)).with_page_size(ROWS_MAX, BYTES_MAX);
+    let mut reached = None;
+
+    while let Some(rows) = read_in_time(shared, pages.next_unpaced(store)).await? {
+        for (number, (at, row)) in rows.into_iter().enumerate() {
             if number % ROWS_PER_TURN == ROWS_PER_TURN - 1 {
                 tokio::task::yield_now().await;
             }
@@ -155,11 +149,10 @@ pub async fn rows(
                 _ => found.unread += 1,
             }
         }
-        if slice.end {
-            shared.handoff.transfer_limit.take(&shared.env, bytes as u64).await;
-            return Ok(found);
-        }
     }
+
+    shared.handoff.transfer_limit.take(&shared.env, bytes as u64).await;
+    Ok(found)
 }
 
 /// Returns for each row whether [`rows`] would send it now, with the same digest.

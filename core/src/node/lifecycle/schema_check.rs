@@ -8,14 +8,15 @@ use crate::{
     membership::{DataDir, DataDirError},
     node::StartError,
     reindex,
-    store::{OpenError, RangeQuery, Slice, Store, StoreError},
+    store::{OpenError, RowKey, Store, StoreError},
+    table_pages::TablePages,
     vnode::{
         BoxError, ErasedService, Storage,
         schema::{former, layout_book::LayoutBook},
         service::{items_table, quarantine_table},
     },
 };
-use rondel_proto::id::Position;
+use bytes::Bytes;
 use std::{io, sync::Arc};
 
 /// Checks the services against the schema versions in the data directory and the cluster state, and records new
@@ -92,24 +93,26 @@ pub(crate) async fn forget_others(
 
 async fn is_empty(store: &Arc<dyn Store>, service: &ErasedService) -> Result<bool, StoreError> {
     for table in [items_table(service.code), quarantine_table(service.code)] {
-        let (first, last) = (Position(0), Position(u64::MAX));
-        let query = RangeQuery { table, first, last, after: None, rows_max: 1, bytes_max: 1 };
-        if !read_rows(store, &query).await?.rows.is_empty() {
+        let mut pages = TablePages::all(table).with_page_size(1, 1);
+        if read_rows(store, &mut pages).await?.is_some_and(|rows| !rows.is_empty()) {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-pub(super) async fn read_rows(store: &Arc<dyn Store>, query: &RangeQuery) -> Result<Slice, StoreError> {
-    let mut slice = store.range(query.clone()).await;
+pub(super) async fn read_rows(
+    store: &Arc<dyn Store>,
+    pages: &mut TablePages,
+) -> Result<Option<Vec<(RowKey, Bytes)>>, StoreError> {
+    let mut rows = pages.next_unpaced(&**store).await;
     // A read of items fails once for each data file in which it discovers lost rows.
     for _ in 0..store.files() {
-        if matches!(slice, Err(StoreError::Damaged(_))) {
-            slice = store.range(query.clone()).await;
+        if matches!(rows, Err(StoreError::Damaged(_))) {
+            rows = pages.next_unpaced(&**store).await;
         }
     }
-    slice
+    rows
 }
 
 fn refusal(data: &DataDir, cause: impl Into<BoxError>) -> StartError {

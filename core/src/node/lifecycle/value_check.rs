@@ -7,9 +7,10 @@ use super::schema_check::read_rows;
 use crate::{
     consensus::DecidedState,
     store::{
-        RangeQuery, Store, StoreError,
+        Store, StoreError,
         row::{Body, Row},
     },
+    table_pages::TablePages,
     vnode::{
         ErasedService,
         schema::{layout_book::LayoutBook, values::ValueSchema},
@@ -17,7 +18,6 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use rondel_proto::id::Position;
 use std::sync::Arc;
 
 const PAGE_ROWS: usize = 1024;
@@ -80,18 +80,9 @@ impl<'a> ShapeScan<'a> {
 
     /// Returns the first key that has a value of a wanted shape.
     async fn find(&mut self, is_wanted: impl Fn(u64) -> bool) -> Result<Option<Bytes>, StoreError> {
-        let mut query = RangeQuery {
-            table: items_table(self.service.code),
-            first: Position(0),
-            last: Position(u64::MAX),
-            after: None,
-            rows_max: PAGE_ROWS,
-            bytes_max: PAGE_BYTES,
-        };
-
-        loop {
-            let slice = read_rows(self.store, &query).await?;
-            for (at, bytes) in &slice.rows {
+        let mut pages = TablePages::all(items_table(self.service.code)).with_page_size(PAGE_ROWS, PAGE_BYTES);
+        while let Some(rows) = read_rows(self.store, &mut pages).await? {
+            for (at, bytes) in &rows {
                 let row = Row::decode(at, bytes).and_then(|row| self.service.fold(row));
                 let Ok(Row { body: Body::Item(item), .. }) = row else { continue };
                 for shape in self.values.shapes_in_row(&item) {
@@ -101,9 +92,7 @@ impl<'a> ShapeScan<'a> {
                     self.last_key = Some(at.key.clone());
                 }
             }
-
-            let Some((last, _)) = slice.rows.last().filter(|_| !slice.end) else { return Ok(None) };
-            query.after = Some((last.position, last.key.clone()));
         }
+        Ok(None)
     }
 }

@@ -13,12 +13,13 @@ use crate::{
     handoff::{lost_writes::DetachedRegister, refill::slice::Copy},
     register::{RegisterError, RegisterRecovery, SalvageOutcome},
     reply::{Failure, FailureCode},
-    store::{RangeQuery, TableId},
+    store::TableId,
+    table_pages::TablePages,
     vnode::service::{items_table, quarantine_table},
 };
 use directory::RemovedDirectory;
 use futures_util::future::join_all;
-use rondel_proto::{Msg, id::Position};
+use rondel_proto::Msg;
 use std::{fmt::Display, path::PathBuf, time::Duration};
 use tokio::sync::oneshot;
 
@@ -152,19 +153,12 @@ impl Salvage {
         let shared = &self.cluster.0.shared;
         let service = &shared.master.services[index];
         let directory = &self.directories[number];
-        let mut query = RangeQuery {
-            table,
-            first: Position(0),
-            last: Position(u64::MAX),
-            after: None,
-            rows_max: ROWS_AT_ONCE,
-            bytes_max: compare::BYTES_MAX,
-        };
+        let mut pages = TablePages::all(table).with_page_size(ROWS_AT_ONCE, compare::BYTES_MAX);
         loop {
             let began = shared.env.now();
-            let slice = directory.store.range(query.clone()).await.map_err(|error| directory.error(error))?;
+            let rows = pages.next_unpaced(&*directory.store).await.map_err(|error| directory.error(error))?;
             let mut copies = Vec::new();
-            for (at, bytes) in &slice.rows {
+            for (at, bytes) in rows.iter().flatten() {
                 match directory.decode(index, service, at, bytes) {
                     None => self.report.unreadable += 1,
                     Some(copy) if service.is_tombstone(&copy.item, shared.env.passed_ms()) => {}
@@ -184,8 +178,9 @@ impl Salvage {
                 }
             }
 
-            let Some((last, _)) = slice.rows.last().filter(|_| !slice.end) else { return Ok(()) };
-            query.after = Some((last.position, last.key.clone()));
+            if pages.is_done() {
+                return Ok(());
+            }
             shared.yield_to_clients(began).await;
         }
     }

@@ -3,11 +3,12 @@
 use super::{Agreed, put_dots, take_dots};
 use crate::{
     dispatch::Shared,
-    store::{RangeQuery, RowKey, StoreError, TableId, Write, row::entry_checksum},
+    store::{RowKey, StoreError, TableId, Write, row::entry_checksum},
+    table_pages::TablePages,
     vnode::service::facts_table,
 };
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use rondel_proto::id::{Position, Ver};
+use rondel_proto::id::Ver;
 use std::collections::BTreeMap;
 
 const KEY_PREFIX: &[u8] = b"pruning/";
@@ -30,18 +31,10 @@ pub(super) fn save(shared: &Shared, item: &RowKey, agreed: Option<&Agreed>) -> R
 
 /// Loads all records. One that can't be trusted has no dots, so its item starts over.
 pub(super) async fn load(shared: &Shared) -> Result<BTreeMap<RowKey, Option<Agreed>>, StoreError> {
-    let mut query = RangeQuery {
-        table: facts_table(0),
-        first: Position(0),
-        last: Position(u64::MAX),
-        after: None,
-        rows_max: 1_024,
-        bytes_max: 1 << 20,
-    };
+    let mut pages = TablePages::all(facts_table(0)).with_page_size(1_024, 1 << 20);
     let mut records = BTreeMap::new();
-    loop {
-        let slice = shared.durable.range(query.clone()).await?;
-        for (at, value) in &slice.rows {
+    while let Some(rows) = pages.next_unpaced(&*shared.durable).await? {
+        for (at, value) in &rows {
             let Some((table, key)) = at.key.strip_prefix(KEY_PREFIX).and_then(<[u8]>::split_first_chunk)
             else {
                 continue;
@@ -52,10 +45,8 @@ pub(super) async fn load(shared: &Shared) -> Result<BTreeMap<RowKey, Option<Agre
             let agreed = decode(&at.key, value).filter(|agreed| shared.gc.uptime.has_seen(agreed.since_ms));
             records.insert(item, Some(agreed.unwrap_or_default()));
         }
-
-        let Some((last, _)) = slice.rows.last().filter(|_| !slice.end) else { return Ok(records) };
-        query.after = Some((last.position, last.key.clone()));
     }
+    Ok(records)
 }
 
 fn decode(key: &[u8], value: &Bytes) -> Option<Agreed> {

@@ -11,6 +11,7 @@ use crate::{
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::{Occupant, Partition},
     store::{Admission, RowKey, RowReader, StoreError},
+    table_pages::TablePages,
     topology::Topology,
     vnode::{
         SlotOf,
@@ -140,9 +141,9 @@ impl Delivery {
         partition: Partition,
         left: &mut BTreeMap<u8, u64>,
     ) -> Result<bool, StoreError> {
-        let mut rows = walk.rows_of(hints_table(walk.code()), partition.first(), partition.last());
-        rows.by(HINTS_MAX, BYTES_MAX);
-        while let Some(slice) = rows.next().await? {
+        let mut pages = TablePages::new(hints_table(walk.code()), partition.positions().into_inner())
+            .with_page_size(HINTS_MAX, BYTES_MAX);
+        while let Some(slice) = pages.next_unpaced(&**walk.store()).await? {
             let hints = slice.into_iter().filter_map(|(row, value)| walk.hint(row, value));
             let reach = walk.reach();
             // A node whose release lacks this service must still get the hints of the others.

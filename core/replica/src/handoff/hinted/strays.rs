@@ -18,7 +18,7 @@
 //!
 //! Scans are postponed while this node streams slots out: see [`pacing`].
 
-use super::{DELIVERIES_MAX, DELIVERY_DEADLINE, HintWalk, LocalReplica};
+use super::{DELIVERIES_MAX, DELIVERY_DEADLINE, HintWalk, LocalReplica, SLICE_BYTES_MAX, SLICE_ROWS_MAX};
 use crate::{
     anti_entropy::compare::{self, Part, RowPlace, Source},
     dispatch::Reach,
@@ -29,6 +29,7 @@ use crate::{
     reply::ReplyTo,
     ring::{Occupant, Partition, SlotEntry},
     store::{RowKey, RowReader, ScannedRow, StoreError, Write, row::Row},
+    table_pages::TablePages,
     vnode::{
         Digest,
         master::StrayRemoval,
@@ -66,8 +67,9 @@ impl HintWalk {
             is_complete &= self.strays_in(run[0].first(), run[run.len() - 1].last()).await?;
         }
         let mut seen = BTreeMap::new();
-        let mut marks = self.rows_of(strays_table(self.code()), Position(0), Position(u64::MAX));
-        while let Some(slice) = marks.next().await? {
+        let mut pages =
+            TablePages::all(strays_table(self.code())).with_page_size(SLICE_ROWS_MAX, SLICE_BYTES_MAX);
+        while let Some(slice) = pages.next_unpaced(&**self.store()).await? {
             let (notes, marks): (Vec<_>, Vec<_>) =
                 slice.into_iter().partition(|(_, value)| value.first() == Some(&SEEN));
             seen.extend(notes.into_iter().map(|(at, value)| (at.position, value)));

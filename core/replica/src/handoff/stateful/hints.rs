@@ -5,8 +5,7 @@ use crate::{
     dispatch::Shared,
     reply::{Failure, FailureCode},
     request::stateful::merge_into,
-    ring::Partition,
-    store::{RangeQuery, RowKey},
+    table_pages::TablePages,
     topology::Topology,
     vnode::{
         service::state_hints_table,
@@ -14,26 +13,20 @@ use crate::{
     },
     worker_names,
 };
-use bytes::Bytes;
-use rondel_proto::id::{NodeId, Position};
-use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc, time::Duration};
+use rondel_proto::id::NodeId;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 const BATCH_ROWS: usize = 512;
 const BATCH_BYTES: usize = 256 << 10;
 
-/// Reads a range of hints in batches.
-struct HintScan<'a> {
-    shared: &'a Shared,
-    query: Option<RangeQuery>,
-}
-
 /// Counts the hints of earlier runs, before the node tells its peers whether it holds any.
 pub async fn count(shared: &Shared, topology: &Topology) {
     for service in shared.master.stateful.iter().filter(|service| service.kind.is_replicated()) {
-        let mut scan = HintScan::new(shared, service, Position(0)..=Position(u64::MAX));
+        let table = state_hints_table(shared.master.services[service.index].code);
+        let mut pages = TablePages::all(table).with_page_size(BATCH_ROWS, BATCH_BYTES);
         // A store that fails takes the node out of service.
-        while let Ok(Some(rows)) = scan.next().await {
+        while let Ok(Some(rows)) = pages.next_unpaced(&*shared.durable).await {
             for (at, _) in rows {
                 let slot = at.key.first().copied().unwrap_or(0);
                 service.board.hints.add(SlotId { partition: topology.partition(at.position), slot }, 1);
@@ -98,8 +91,12 @@ async fn deliver(
     service: &StatefulService,
     id: SlotId,
 ) -> Result<(), Failure> {
-    let mut scan = HintScan::new(shared, service, Partition::positions(id.partition));
-    while let Some(mut hints) = scan.next().await? {
+    let table = state_hints_table(shared.master.services[service.index].code);
+    let mut pages =
+        TablePages::new(table, id.partition.positions().into_inner()).with_page_size(BATCH_ROWS, BATCH_BYTES);
+    let store_failed = |error| Failure::because(FailureCode::StoreFailed, error);
+
+    while let Some(mut hints) = pages.next_unpaced(&*shared.durable).await.map_err(store_failed)? {
         hints.retain(|(at, _)| at.key.first().copied().unwrap_or(0) == id.slot);
         let entries =
             Vec::from_iter(hints.iter().filter_map(|(at, hint)| decode_hint(&service.kind, at, hint)));
@@ -116,28 +113,4 @@ async fn deliver(
         shared.handoff.transfer_limit.take(&shared.env, bytes_of(&entries) as u64).await;
     }
     Ok(())
-}
-
-impl<'a> HintScan<'a> {
-    fn new(shared: &'a Shared, service: &StatefulService, positions: RangeInclusive<Position>) -> Self {
-        let query = RangeQuery {
-            table: state_hints_table(shared.master.services[service.index].code),
-            first: *positions.start(),
-            last: *positions.end(),
-            after: None,
-            rows_max: BATCH_ROWS,
-            bytes_max: BATCH_BYTES,
-        };
-        Self { shared, query: Some(query) }
-    }
-
-    async fn next(&mut self) -> Result<Option<Vec<(RowKey, Bytes)>>, Failure> {
-        let Some(query) = self.query.take() else { return Ok(None) };
-        let slice = self.shared.durable.range(query.clone()).await;
-        let slice = slice.map_err(|error| Failure::because(FailureCode::StoreFailed, error))?;
-
-        let after = slice.rows.last().map(|(at, _)| (at.position, at.key.clone())).or(query.after.clone());
-        self.query = (!slice.end).then_some(RangeQuery { after, ..query });
-        Ok(Some(slice.rows))
-    }
 }
