@@ -10,6 +10,8 @@
 //! keys, a search index, a commit hook and a versioned S3 bucket. `e978518.tar.zst` adds patches, keys that transactions
 //! wrote, a feed with a backlog, and an encrypted S3 bucket with locked versions. `e5449c5.tar.zst` is in sorted runs, and
 //! adds a count that atomic adds wrote, and a DynamoDB table with a stream, a global index and a local one.
+//! `0e67a07.tar.zst` is finalized, and adds the fences of retried writes, an item of 90 kB that patches wrote, and 1,100
+//! buckets, of which its files list every twentieth.
 
 use crate::{
     dynamodb::TableClient,
@@ -35,6 +37,7 @@ const CFAB08F: &[u8] = include_bytes!("cfab08f.tar.zst");
 const R1249768: &[u8] = include_bytes!("1249768.tar.zst");
 const E978518: &[u8] = include_bytes!("e978518.tar.zst");
 const E5449C5: &[u8] = include_bytes!("e5449c5.tar.zst");
+const R0E67A07: &[u8] = include_bytes!("0e67a07.tar.zst");
 
 /// The clusters of four nodes have the same ports, so their tests take turns. A poisoned lock is held all the same.
 static SHARED_PORTS: Mutex<()> = Mutex::new(());
@@ -221,6 +224,22 @@ fn a_cluster_of_e5449c5_has_its_table_and_all_else_before_and_after_it_is_finali
 }
 
 #[test]
+fn a_cluster_of_0e67a07_opens_finalized_with_its_patched_item_and_all_buckets() {
+    let _ports = SHARED_PORTS.lock();
+    let mut expected = Expected::default();
+    let dev = Dev::of_old(4, |dir| expected = serde_json::from_slice(&unpack(R0E67A07, dir)).unwrap());
+    assert_eq!((expected.plain.len(), expected.table.as_ref().unwrap().items.len()), (440, 120));
+
+    dev.settle();
+    assert_eq!(dev.status()["cluster"]["finalized"], true);
+    assert_contents(&dev, "node4", &expected, Vec::dedup);
+    assert_lists_user_buckets(&dev);
+    assert_has_quota(&dev);
+    assert_feed_backlog(&dev, &expected.feed.unwrap());
+    assert_login(&dev, &expected.login.unwrap(), &fs::read_to_string(dev.scratch("ca.pem")).unwrap());
+}
+
+#[test]
 fn a_backup_of_cfab08f_verifies_and_restores() {
     assert_restores(&Dev::start(3), CFAB08F);
 }
@@ -238,6 +257,11 @@ fn a_backup_of_e978518_verifies_and_restores() {
 #[test]
 fn a_backup_of_e5449c5_verifies_and_restores() {
     assert_restores(&Dev::with_flags(3, &["--s3", "--dynamodb"], &[], Vec::new()), E5449C5);
+}
+
+#[test]
+fn a_backup_of_0e67a07_verifies_and_restores() {
+    assert_restores(&Dev::with_flags(3, &["--s3", "--dynamodb"], &[], Vec::new()), R0E67A07);
 }
 
 /// Finalizes the upgrade as an operator does, when the doctor asks for it.
@@ -445,6 +469,13 @@ fn assert_versions(client: &S3, bucket: &str, versions: &[(String, String, Strin
         assert_eq!((version.status, &hash(&version.body)), (200, sha256), "{key}, version {id}");
     }
     assert_eq!(elements(&client.get(&format!("/{bucket}?versions")), "Version").len(), versions.len());
+}
+
+#[track_caller]
+fn assert_lists_user_buckets(dev: &Dev) {
+    let listing = json(&Http::connect(&dev.address("node1", "http")).get("/buckets?buckets=true").text());
+    let names = listing["buckets"].as_array().unwrap().iter().map(|name| name.as_str().unwrap());
+    assert_eq!(names.filter(|name| name.starts_with("user")).count(), 1100);
 }
 
 #[track_caller]
