@@ -8,7 +8,7 @@ use tokio::{
 };
 use xtask::{
     ports::free_ports,
-    process::{PATIENCE, TestProcess},
+    process::{PATIENCE, TestProcess, look_for},
 };
 
 fn start(path: &str, dir: &Path, arguments: &[&str]) -> TestProcess {
@@ -127,14 +127,71 @@ async fn wallets_counts_a_repeated_deposit_once_and_delivers_a_transfer() {
     request_until(&api, "GET /wallets/ada", "", r#""free":70,"#).await;
 }
 
-/// Repeats an idempotent HTTP request until its response contains `wanted`.
-async fn request_until(address: &str, method_and_path: &str, json: &str, wanted: &str) {
+#[tokio::test]
+async fn ports_keeps_its_files_through_a_kill_and_hands_all_state_to_its_replacement() {
+    const PORTS: &str = env!("CARGO_BIN_EXE_released-ports");
+    let dir = tempfile::tempdir().unwrap();
+    let start_node = |name: &str, port: u16, join: &[&str]| {
+        let api = format!("127.0.0.1:{}", port + 2);
+        let port = port.to_string();
+        let flags = ["--data", name, "--name", name, "--port", &port, "--http", "off", "--api", &api];
+        (start(PORTS, dir.path(), &[&flags, join].concat()), api)
+    };
+    let tell_old = |words: &[&str]| run_until_ok(PORTS, dir.path(), &[&["--data", "old"], words].concat());
+
+    // The points are in two chunks, each of which is a file.
+    let old_port = free_ports(3);
+    let (mut old, api) = start_node("old", old_port, &[]);
+    assert_answer(&api, "put cpu 63 7", "").await;
+    assert_answer(&api, "put cpu 64 9", "").await;
+    old.kill();
+    let (mut old, api) = start_node("old", old_port, &[]);
+    assert_answer(&api, "get cpu 62 3", "0 7 9").await;
+
+    // Groups and blobs are in memory, so only handoff preserves them.
+    for line in ["join chat ann", "join chat bob", "join chat eve", "leave chat bob", "fill logo 1000"] {
+        assert_answer(&api, line, "").await;
+    }
+
+    let token = tell_old(&["token"]);
+    let (_new, api) = start_node("new", free_ports(3), &["--join", token.trim()]);
+    tell_old(&["cluster", "replace", "old", "new"]);
+    tell_old(&["commit"]);
+    assert!(old.wait().success(), "{}", old.err());
+
+    assert_answer(&api, "get cpu 62 3", "0 7 9").await;
+    assert_answer(&api, "metrics", "cpu").await;
+    assert_answer(&api, "members chat", "ann eve").await;
+    assert_answer(&api, "bytes", "1000").await;
+}
+
+/// Repeats a command until it succeeds, and returns its output.
+#[track_caller]
+fn run_until_ok(path: &str, dir: &Path, arguments: &[&str]) -> String {
+    let mut error = String::new();
+    let output = look_for(|| {
+        let mut command = start(path, dir, arguments);
+        let status = command.wait();
+        error = command.err();
+        status.success().then(|| command.out())
+    });
+    output.unwrap_or_else(|| panic!("{arguments:?} never succeeded: {error}"))
+}
+
+/// Repeats an idempotent request to `ports` until it succeeds, and compares its answer.
+async fn assert_answer(address: &str, line: &str, wanted: &str) {
+    let response = request_until(address, "POST /", line, "200 OK").await;
+    assert_eq!(response.split_once("\r\n\r\n").unwrap().1, wanted, "{line}");
+}
+
+/// Repeats an idempotent HTTP request until its response contains `wanted`, and returns that response.
+async fn request_until(address: &str, method_and_path: &str, json: &str, wanted: &str) -> String {
     let mut attempts = interval(Duration::from_millis(50));
     let started = attempts.tick().await;
     loop {
         let response = timeout(PATIENCE, request(address, method_and_path, json)).await.expect("a response");
         if response.as_ref().is_ok_and(|response| response.contains(wanted)) {
-            return;
+            return response.unwrap();
         }
 
         assert!(started.elapsed() < PATIENCE, "{method_and_path} never gave {wanted}: {response:?}");
