@@ -199,27 +199,27 @@ impl Drop for Ends<'_> {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "real processes take real time")]
 fn a_node_that_answers_late_is_named_while_clients_wait_for_it() {
+    // No import comes first: its writes queue on a busy machine, and would dominate every peer's mean latency for minutes.
     let ward = Ward::new(Dev::start(3));
     let dev = &ward.dev;
-    dev.load("b", 100);
     ward.is_well();
     let node2 = dev.pid("node2").unwrap();
     let is_over = AtomicBool::new(false);
     thread::scope(|beside| {
         let _ends = Ends(&is_over);
-        // The node is frozen most of the time.
+        // A node is slow only relative to the others, whose latency grows on a busy machine. So every write waits for a
+        // whole freeze, and the node then runs until it has answered, however long it has to wait for a CPU.
         beside.spawn(|| {
-            while !is_over.load(Relaxed) {
-                send(node2, Signal::SIGSTOP);
-                thread::sleep(Duration::from_millis(500));
-                send(node2, Signal::SIGCONT);
-                thread::sleep(Duration::from_millis(100));
-            }
-        });
-        beside.spawn(|| {
+            let mut http = Http::connect(&dev.address("node1", "http"));
             // Writes to one key would be refused at once after its hundredth sibling.
             for key in (0_u64..).take_while(|_| !is_over.load(Relaxed)) {
-                dev.kv_at("node1", &["put", "b", &format!("new{key}"), "for all", "--w", "all"]);
+                send(node2, Signal::SIGSTOP);
+                thread::scope(|client| {
+                    client.spawn(|| http.put(&format!("/buckets/b/keys/new{key}?w=all"), &[], "for all"));
+                    thread::sleep(Duration::from_millis(500));
+                    send(node2, Signal::SIGCONT);
+                });
+                thread::sleep(Duration::from_millis(100));
             }
         });
         // Freezes can also lengthen the measured round trip, and the remedy then names the network first.
