@@ -1,6 +1,7 @@
 //! Structured logs on standard error, as text or JSON lines.
 
 use anyhow::Context as _;
+use parking_lot::Mutex;
 use rondel_admin::serve::LogFilter;
 use rondel_app::{
     escape::{EscapedFields, EscapedLines},
@@ -13,7 +14,7 @@ use std::{
     backtrace::Backtrace,
     io::{self, IsTerminal, Write},
     panic::{self, PanicHookInfo},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 use tracing::Metadata;
 use tracing_subscriber::{
@@ -98,7 +99,7 @@ struct ReloadableFilter {
 
 impl LogFilter for ReloadableFilter {
     fn current(&self) -> String {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.lock().clone()
     }
 
     fn check(&self, filter: &str) -> Result<(), BoxError> {
@@ -107,7 +108,7 @@ impl LogFilter for ReloadableFilter {
 
     fn set(&self, filter: Option<&str>) {
         let filter = filter.unwrap_or(&self.configured);
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         if parse_filter(filter).is_ok_and(|parsed| self.handle.reload(parsed).is_ok()) {
             filter.clone_into(&mut current);
             tracing::info!(target: log_queue::LOG_TARGET, filter, "the log level was set");

@@ -258,8 +258,8 @@ mod tests {
         connection::READ_BYTES,
         test_server::{TestServer, frame, run},
     };
+    use parking_lot::Mutex;
     use rondel_proto::riak::{messages::*, pbc::Frame};
-    use std::sync::Mutex;
 
     impl Client {
         pub(crate) fn router(&self) -> &Router {
@@ -391,7 +391,7 @@ mod tests {
             let seen = ids.clone();
             let server = TestServer::start(move |request| {
                 let request: RpbPutReq = pbc::decode(request.payload).unwrap();
-                let mut ids = seen.lock().unwrap();
+                let mut ids = seen.lock();
                 ids.push(request.request_id.unwrap());
                 (ids.len() != 1).then(|| frame(&RpbPutResp::default()))
             });
@@ -399,7 +399,7 @@ mod tests {
             let bucket = Client::new([&server.address]).bucket("b");
             bucket.put("k", "v", &Context::default()).await.unwrap();
             bucket.put("k", "v", &Context::default()).await.unwrap();
-            let ids = ids.lock().unwrap();
+            let ids = ids.lock();
             assert_eq!(ids.len(), 3);
             assert!(ids[0] == ids[1] && ids[1] != ids[2]);
         });

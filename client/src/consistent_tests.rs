@@ -5,11 +5,9 @@ use crate::{
     test_server::{TestServer, frame, run},
 };
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use rondel_proto::riak::{Code, messages::*, pbc};
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex},
-};
+use std::{collections::VecDeque, sync::Arc};
 
 /// The token that each put or delete carried, if any.
 type Writes = Arc<Mutex<Vec<Option<u64>>>>;
@@ -25,8 +23,8 @@ async fn scripted(responses: impl IntoIterator<Item = Option<Vec<u8>>>) -> (Buck
             Some(Code::RpbDelReq) => Some(pbc::decode::<RpbDelReq>(request.payload).unwrap().vclock),
             _ => None,
         };
-        seen.lock().unwrap().extend(vclock.map(|vclock| Context(vclock).token()));
-        responses.lock().unwrap().pop_front().unwrap()
+        seen.lock().extend(vclock.map(|vclock| Context(vclock).token()));
+        responses.lock().pop_front().unwrap()
     });
     (Client::new([server.await.address]).typed_bucket("strong", "b"), writes)
 }
@@ -114,11 +112,11 @@ fn fetch_update_starts_over_after_a_conflict_but_not_after_an_unknown_outcome() 
     run(async {
         let (bucket, writes) = scripted([found(1, "a"), refused("failed"), found(2, "b"), stored(3)]).await;
         assert_eq!(bucket.fetch_update("k", append).await.unwrap(), Some(version(3)));
-        assert_eq!(*writes.lock().unwrap(), [Some(1), Some(2)]);
+        assert_eq!(*writes.lock(), [Some(1), Some(2)]);
 
         let (bucket, writes) = scripted([found(1, "a"), None, refused("failed")]).await;
         assert!(bucket.fetch_update("k", append).await.unwrap_err().is_unknown());
-        assert_eq!(*writes.lock().unwrap(), [Some(1), Some(1)]);
+        assert_eq!(*writes.lock(), [Some(1), Some(1)]);
     });
 }
 
@@ -131,6 +129,6 @@ fn a_delete_always_names_the_version_that_it_has_read() {
         bucket.delete("k").await.unwrap();
         bucket.delete_with_context("k", &Context::default()).await.unwrap();
         bucket.delete("k").await.unwrap();
-        assert_eq!(*writes.lock().unwrap(), [Some(1), Some(2)]);
+        assert_eq!(*writes.lock(), [Some(1), Some(2)]);
     });
 }

@@ -8,10 +8,10 @@ use crate::{
     health::{Health, Preference, ProbeResult},
     routing::Dialer,
     runtime,
-    servers::lock,
 };
+use parking_lot::{Mutex, MutexGuard};
 use std::{
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::task::JoinHandle;
@@ -58,12 +58,12 @@ impl Monitor {
     }
 
     pub(crate) fn health(&self) -> MutexGuard<'_, Health> {
-        lock(&self.health)
+        self.health.lock()
     }
 
     /// Returns the server's place in the order of preference, and starts a probe if one is due.
     pub(crate) fn poll(self: &Arc<Self>, now: Instant) -> Preference {
-        let mut probes = lock(&self.probes);
+        let mut probes = self.probes.lock();
         let mut health = self.health();
         let is_idle = probes.task.as_ref().is_none_or(JoinHandle::is_finished);
         if is_idle && (health.take_probe(now) || now >= probes.watch_at) {
@@ -109,14 +109,14 @@ impl Monitor {
     }
 
     async fn ask_impairment(&self) -> Result<bool, ConnectionError> {
-        let kept = lock(&self.probes).connection.take().filter(Connection::is_in_step);
+        let kept = self.probes.lock().connection.take().filter(Connection::is_in_step);
         let mut connection = match kept {
             Some(connection) => connection,
             None => self.dialer.connect(&self.address).await?,
         };
 
         let is_impaired = connection.is_impaired().await?;
-        lock(&self.probes).connection = Some(connection);
+        self.probes.lock().connection = Some(connection);
         Ok(is_impaired)
     }
 }

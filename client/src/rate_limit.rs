@@ -1,10 +1,11 @@
 //! Waiting for a user's rate limit. A request that the limit refuses has had no effect, so it can always be repeated.
 
-use crate::{ConnectionError, runtime, servers::lock};
+use crate::{ConnectionError, runtime};
+use parking_lot::Mutex;
 use std::{
     fmt,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -22,6 +23,9 @@ struct Shared {
     notices: Mutex<Notices>,
     waits: AtomicU64,
 }
+
+// The released API is unwind safe, which the locks of `parking_lot` are not.
+impl std::panic::RefUnwindSafe for Shared {}
 
 struct Notices {
     notify: Box<dyn Fn(&str) + Send>,
@@ -52,7 +56,7 @@ impl RateLimitWaiter {
         self.0.waits.fetch_add(1, Ordering::Relaxed);
 
         let now = runtime::now();
-        let mut notices = lock(&self.0.notices);
+        let mut notices = self.0.notices.lock();
         if notices.last_at.is_none_or(|at| now >= at + NOTICE_INTERVAL) {
             notices.last_at = Some(now);
             (notices.notify)(message);

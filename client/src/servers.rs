@@ -9,8 +9,9 @@ use crate::{
     runtime,
 };
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError,
+    Arc,
     atomic::{AtomicUsize, Ordering},
 };
 use tokio::sync::Semaphore;
@@ -95,10 +96,6 @@ pub(crate) struct Host {
     pub(crate) monitor: Arc<Monitor>,
 }
 
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Host {
     /// Sends a request on a shared connection, and returns the payload of its response.
     pub(crate) async fn ask(&self, frame: Bytes, want: Expected) -> Result<Bytes, ConnectionError> {
@@ -123,7 +120,7 @@ impl Host {
         };
         let answer = self.monitor.observe(line.ask(frame, want, self.dialer.timeout)).await;
 
-        let mut spare = lock(&self.spare_lines);
+        let mut spare = self.spare_lines.lock();
         if !line.is_broken() && spare.len() < SPARE_LINES_MAX {
             spare.push(line);
         }
@@ -131,7 +128,7 @@ impl Host {
     }
 
     fn spare_line(&self) -> Option<Line> {
-        let mut spare = lock(&self.spare_lines);
+        let mut spare = self.spare_lines.lock();
         spare.retain(|line| !line.is_broken());
         spare.pop()
     }
@@ -142,14 +139,14 @@ impl Host {
             return Ok(line);
         }
         let line = Arc::new(Line::over(self.dialer.connect(&self.address).await?.into_socket()));
-        lock(&self.lines).push(line.clone());
+        self.lines.lock().push(line.clone());
         Ok(line)
     }
 
     /// Returns the least busy connection, or `None` if another should be opened. A server handles a connection's
     /// requests in order, so connections are shared only when the pool is full.
     fn line(&self) -> Option<Arc<Line>> {
-        let mut lines = lock(&self.lines);
+        let mut lines = self.lines.lock();
         lines.retain(|line| !line.is_broken());
         let least = lines.iter().min_by_key(|line| line.load())?;
         (least.load() == 0 || lines.len() >= self.dialer.lines_max).then(|| least.clone())
@@ -158,7 +155,7 @@ impl Host {
     /// Returns an exclusive connection.
     pub(crate) async fn connection(&self) -> Result<Connection, ConnectionError> {
         let idle = {
-            let mut idle = lock(&self.idle);
+            let mut idle = self.idle.lock();
             idle.retain(Connection::is_in_step);
             idle.pop()
         };
@@ -171,7 +168,7 @@ impl Host {
     /// Returns a connection to the pool, if it is reusable.
     pub(crate) fn put_back(&self, connection: Connection) {
         if connection.is_in_step() {
-            lock(&self.idle).push(connection);
+            self.idle.lock().push(connection);
         }
     }
 
@@ -179,8 +176,8 @@ impl Host {
     pub(crate) fn record_error(&self, cause: &ConnectionError) {
         self.monitor.record_error(cause);
         if cause.code().is_none() && !cause.is_final() {
-            lock(&self.idle).clear();
-            lock(&self.spare_lines).clear();
+            self.idle.lock().clear();
+            self.spare_lines.lock().clear();
         }
     }
 }

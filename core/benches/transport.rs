@@ -3,6 +3,7 @@
 //! `cargo bench -p rondel-core --bench transport [-- <seconds per row>]`
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rondel_core::{
     env::Env,
     membership::Certificate,
@@ -16,7 +17,7 @@ use rondel_core::{
 };
 use std::{
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -94,9 +95,7 @@ fn ask(asker: Arc<Asker>) {
         outcome.expect("loopback answers");
         let took = again.env.now().saturating_duration_since(since).as_micros();
         again.done.fetch_add(1, Ordering::Relaxed);
-        if let Ok(mut latencies) = again.latencies_us.lock() {
-            latencies.push(u64::try_from(took).unwrap_or(u64::MAX));
-        }
+        again.latencies_us.lock().push(u64::try_from(took).unwrap_or(u64::MAX));
         ask(again);
     });
     asker.transport.request(
@@ -139,7 +138,7 @@ async fn row(env: &Env, streams: usize, concurrency: usize, body_bytes: usize, t
     let done = asker.done.load(Ordering::Relaxed) - done_before;
     let spent = cpu() - cpu_before;
     asker.stop.store(true, Ordering::Relaxed);
-    let mut latencies = asker.latencies_us.lock().expect("no panic").clone();
+    let mut latencies = asker.latencies_us.lock().clone();
     latencies.sort_unstable();
     let at = |permille: usize| latencies[(latencies.len() - 1) * permille / 1000];
     println!(

@@ -1,10 +1,11 @@
 //! Each node's cache of tables. A change is acknowledged only once every cache must have dropped the old table.
 
-use crate::{Table, TableError, TableStore, lock, store::REQUEST_TIMEOUT};
+use crate::{Table, TableError, TableStore, store::REQUEST_TIMEOUT};
+use parking_lot::Mutex;
 use rondel_core::{proto::boxed, register::RegisterError};
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -34,7 +35,7 @@ impl TableStore {
     pub async fn table(&self, name: &str) -> Result<Arc<Table>, TableError> {
         let slot = self.0.cache.slot(name);
         let called_at = self.env().now();
-        let cached = || lock(&slot.last).clone().filter(|(read_at, _)| called_at < *read_at + CACHE_TTL);
+        let cached = || slot.last.lock().clone().filter(|(read_at, _)| called_at < *read_at + CACHE_TTL);
         if let Some((_, table)) = cached() {
             return Ok(table);
         }
@@ -66,14 +67,14 @@ impl TableStore {
         let found = self.rows::<Table>()?.get(name).await?.filter(|found| found.value.deleted_ms.is_none());
         let table = found.map(|found| Arc::new(found.value));
 
-        *lock(&self.0.cache.slot(name).last) = table.clone().map(|table| (read_at, table));
+        *self.0.cache.slot(name).last.lock() = table.clone().map(|table| (read_at, table));
         table.ok_or_else(|| TableError::NoSuchTable(name.into()))
     }
 }
 
 impl TableCache {
     fn slot(&self, name: &str) -> Arc<CacheSlot> {
-        let mut slots = lock(&self.0);
+        let mut slots = self.0.lock();
         if let Some(slot) = slots.get(name) {
             return slot.clone();
         }

@@ -43,13 +43,7 @@ pub use streams::{
 };
 pub use table::{Table, TableDefinition, TableOwner, TableStream};
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 /// The maximum size of an item, as DynamoDB counts it.
 pub const ITEM_BYTES_MAX: usize = 400 << 10;
 /// The registers that one request or background pass addresses at once.
 const REQUESTS_AT_ONCE: usize = 16;
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -4,7 +4,6 @@ use crate::{
     Table, TableError, TableStore,
     item_row::{ItemRow, PENDING},
     keys::{self, BY_KEY, ID_BYTES},
-    lock,
     outbox::{PointerRow, ShardRow},
 };
 use rondel_core::{
@@ -124,7 +123,7 @@ impl TableStore {
     /// Returns the collections that this node has found too large within the last day.
     #[must_use]
     pub fn large_collections(&self) -> Vec<LargeCollection> {
-        let mut found = lock(&self.0.large_collections);
+        let mut found = self.0.large_collections.lock();
         found.retain(|(counted_at, _)| self.env().now() < *counted_at + REPORTED_FOR);
         found.iter().map(|(_, collection)| collection.clone()).collect()
     }
@@ -185,7 +184,7 @@ impl TableStore {
         };
 
         if collection.items > COLLECTION_ITEMS_ADVISED {
-            let mut found = lock(&self.0.large_collections);
+            let mut found = self.0.large_collections.lock();
             found.retain(|(_, known)| (known.table, known.index) != (collection.table, collection.index));
             found.truncate(LARGE_COLLECTIONS_MAX - 1);
             found.insert(0, (self.env().now(), collection));

@@ -10,6 +10,7 @@ use crate::{
 };
 use futures_util::future::{join, select};
 use metrics::Recorder;
+use parking_lot::Mutex;
 use rondel_core::{
     Cluster,
     consensus::PropertySet,
@@ -21,7 +22,7 @@ use rondel_core::{
 use std::{
     fmt,
     pin::pin,
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 

@@ -5,6 +5,7 @@ use crate::{
     bucket::{IDS, Replace, index_field},
     chunk::malformed_entry,
 };
+use parking_lot::Mutex;
 use rondel_core::{
     proto::{Msg, Wire as _},
     register::{RegisterError, Versioned},
@@ -14,7 +15,7 @@ use rustc_hash::FxHashMap;
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -54,7 +55,7 @@ struct Reading {
 
 impl BucketCache {
     fn slot(&self, name: &str) -> Arc<Slot> {
-        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.0.lock();
         if let Some(slot) = slots.get(name) {
             return slot.clone();
         }
@@ -67,7 +68,7 @@ impl BucketCache {
 
 impl Slot {
     fn last(&self) -> Option<Reading> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.last.lock().clone()
     }
 }
 
@@ -100,7 +101,7 @@ impl Store {
                 self.0.outbox.remember_name(bucket.id, name);
             }
             let reading = Reading { number, started, bucket: bucket.clone() };
-            *slot.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(reading);
+            *slot.last.lock() = Some(reading);
             Ok(bucket)
         };
         // Failed reads are not shared, so the wait for them needs its own bound.

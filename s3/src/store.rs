@@ -12,6 +12,7 @@ use crate::{
     replica::VerifiedPrefixes,
 };
 use metrics::{NoopRecorder, Recorder};
+use parking_lot::RwLock;
 use rondel_core::{
     Cluster,
     consensus::{FORMAT_OF_DELIVERY, FORMAT_OF_REGISTER_SCHEMAS, PropertySet},
@@ -22,11 +23,7 @@ use rondel_core::{
     request::{Service, Total},
 };
 use rondel_spool::{Budget, Spool};
-use std::{
-    fmt,
-    sync::{Arc, RwLock},
-    time::Duration,
-};
+use std::{fmt, sync::Arc, time::Duration};
 
 /// The maximum length of a key, in bytes.
 pub const KEY_BYTES_MAX: usize = 1_024;

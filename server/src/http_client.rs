@@ -15,6 +15,7 @@ use hyper::{
     client::conn::http1,
 };
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use rondel_core::env::{Env, tls_crypto};
 use rondel_pki::{PemFile, PkiError};
 use rustls::{ClientConfig, RootCertStore, pki_types::ServerName};
@@ -22,7 +23,7 @@ use std::{
     error::Error,
     io,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
     time::{Duration, Instant},
 };
@@ -47,6 +48,10 @@ pub struct HttpPool {
     /// The unused connections, each with the time until which it may be reused.
     idle: Mutex<Vec<(HttpConnection, Instant)>>,
 }
+
+// The released API is unwind safe, which the locks of `parking_lot` are not.
+impl std::panic::RefUnwindSafe for HttpPool {}
+impl std::panic::UnwindSafe for HttpPool {}
 
 /// A connection that carries one request at a time.
 pub struct HttpConnection {
@@ -146,7 +151,7 @@ impl HttpPool {
 
     /// Keeps the connection of a body that has been read to its end.
     pub fn recycle(&self, env: &Env, body: ResponseBody) {
-        self.idle().push((body.connection, env.now() + IDLE_MAX));
+        self.idle.lock().push((body.connection, env.now() + IDLE_MAX));
     }
 
     async fn connect(&self, tls: Option<&TlsConnector>) -> Result<HttpConnection, HttpError> {
@@ -160,13 +165,9 @@ impl HttpPool {
     }
 
     fn take_idle(&self, now: Instant) -> Option<HttpConnection> {
-        let mut idle = self.idle();
+        let mut idle = self.idle.lock();
         idle.retain(|(connection, until)| now < *until && !connection.sender.is_closed());
         idle.pop().map(|(connection, _)| connection)
-    }
-
-    fn idle(&self) -> MutexGuard<'_, Vec<(HttpConnection, Instant)>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

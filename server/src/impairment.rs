@@ -3,11 +3,9 @@
 //! A node that is cut off from its peers still answers for ordinary keys, but with stale values. So its clients can't
 //! tell from errors alone.
 
+use parking_lot::Mutex;
 use rondel_core::{Cluster, node::ReplicaFault};
-use std::{
-    sync::{Mutex, PoisonError},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 /// Each response asks, and the failure detector is slower than this.
 const CACHED_FOR: Duration = Duration::from_millis(250);
@@ -19,7 +17,7 @@ pub(crate) struct ImpairmentCache(Mutex<Option<(Instant, Option<&'static str>)>>
 impl ImpairmentCache {
     /// As [`impairment`], from at most [`CACHED_FOR`] ago.
     pub(crate) fn get(&self, cluster: &Cluster, now: Instant) -> Option<&'static str> {
-        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.0.lock();
         if let Some((_, verdict)) = cache.filter(|(reached, _)| now < *reached + CACHED_FOR) {
             return verdict;
         }

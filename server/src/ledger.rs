@@ -2,6 +2,7 @@
 
 use crate::usage::Usage;
 use futures_util::{StreamExt as _, future::ready, stream};
+use parking_lot::Mutex;
 use rondel_access::{Bills, Month, Target, Traffic};
 use rondel_core::{
     Cluster,
@@ -11,7 +12,7 @@ use rondel_core::{
 };
 use rustc_hash::FxHashMap;
 use std::{
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -92,14 +93,14 @@ impl Ledger {
         if self.0.book.get().is_none() {
             return;
         }
-        self.lines().add(of, asked);
+        self.0.lines.lock().add(of, asked);
     }
 
     /// Flushes all traffic so far.
     pub(crate) async fn write(&self) {
         let Some(book) = self.0.book.get() else { return };
         let _writing = self.0.writing.lock().await;
-        let (month, lines) = self.lines().take(Month::at(book.env.unix_ms()).0);
+        let (month, lines) = self.0.lines.lock().take(Month::at(book.env.unix_ms()).0);
         let written = stream::iter(lines).map(async |(of, asked)| {
             let user = of.0.as_deref().unwrap_or(GUEST);
             match book.bills.add(month, user, &of.1, asked).await {
@@ -144,10 +145,6 @@ impl Ledger {
             let _ = book.env.timeout(LOOK_MAX, self.look()).await;
         }
         book.bills.lines(month).await
-    }
-
-    fn lines(&self) -> MutexGuard<'_, Lines> {
-        self.0.lines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -13,12 +13,13 @@ use crate::{
     rates::{Beyond, Limits, Rates},
     usage::{Measurement, Usage},
 };
+use parking_lot::Mutex;
 use rondel_access::{Access, Limited, On, Principal, Quota, QuotaUsage, Quotas as All, Target};
 use rondel_core::{env::Env, request::Total};
 use rondel_kv::Bucket;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 use tokio::sync::Notify;
@@ -162,7 +163,7 @@ impl Quotas {
         let demands = self.0.access.as_ref().filter(|_| usage.members() > OWN_POLLS_MEMBERS_MAX)?.demands();
         let now = self.0.env.now();
         let with_age_max = |of: &Limited| {
-            let is_busy = self.kept().get(of).is_some_and(|known| known.was_written_lately(now));
+            let is_busy = self.0.kept.lock().get(of).is_some_and(|known| known.was_written_lately(now));
             (of.clone(), if is_busy { ASK_EVERY } else { ASK_ALL_EVERY })
         };
         let wanted: Vec<_> = targets.iter().map(with_age_max).collect();
@@ -179,7 +180,7 @@ impl Quotas {
     /// Returns the targets to poll: those with recent writes, or all. Forgets targets that no longer have a quota.
     fn due(&self, all: &All, now: Instant, is_for_all: bool) -> Vec<Limited> {
         let limited = all.iter().filter(|(_, quota)| limits_storage(quota)).map(|(of, _)| of);
-        let mut kept = self.kept();
+        let mut kept = self.0.kept.lock();
         let known = std::mem::take(&mut *kept);
         *kept = limited.map(|it| (it.clone(), known.get(it).copied().unwrap_or_default())).collect();
         let due = kept.iter().filter(|(_, kept)| is_for_all || kept.was_written_lately(now));
@@ -188,7 +189,7 @@ impl Quotas {
 
     /// Caches a target's usage, and returns the entry, unless the target has lost its quota.
     fn learn(&self, of: &Limited, total: Total) -> Option<CachedUsage> {
-        let mut kept = self.kept();
+        let mut kept = self.0.kept.lock();
         let known = kept.get_mut(of)?;
         known.total = Some(total);
         Some(*known)
@@ -199,7 +200,7 @@ impl Quotas {
         let all = self.0.access.as_ref().map(Access::quotas).unwrap_or_default();
         let mut fullest = BTreeMap::from(["cluster", "type", "bucket", "user"].map(|scope| (scope, 0.0_f64)));
 
-        for (of, known) in self.kept().iter() {
+        for (of, known) in self.0.kept.lock().iter() {
             let Some((quota, total)) = all.get(of).zip(known.total) else { continue };
             let scope = match of {
                 Limited::On(Target::Any) => "cluster",
@@ -321,7 +322,7 @@ impl Quotas {
             return Ok(());
         };
         let now = self.0.env.now();
-        let mut kept = self.kept();
+        let mut kept = self.0.kept.lock();
         let known = kept.entry(of.clone()).or_default();
         let is_asked_for = known.total.is_some() && known.was_written_lately(now);
         known.written = Some(now);
@@ -331,10 +332,6 @@ impl Quotas {
             self.0.is_written_to.notify_one();
         }
         total.map_or(Ok(()), |total| room(of, *quota, total))
-    }
-
-    fn kept(&self) -> MutexGuard<'_, BTreeMap<Limited, CachedUsage>> {
-        self.0.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -393,7 +390,7 @@ mod tests {
         let quota = Quota { objects: Some(1), ..Quota::default() };
         let all = All::from([(Limited::On(Target::Bucket(bucket.detached())), quota)]);
         assert_eq!(quotas.has_room(&all, On::Bucket(&bucket)), Ok(()));
-        assert_eq!(quotas.kept().len(), 1);
+        assert_eq!(quotas.0.kept.lock().len(), 1);
         drop(bucket);
         assert!(request.is_unique());
     }
@@ -423,7 +420,7 @@ mod tests {
             ask(false, 2);
             assert_eq!(put(), Ok(()), "once it was written to, it is asked for");
             quotas.due(&All::new(), env.now(), true);
-            assert!(quotas.kept().is_empty(), "it has no quota any more");
+            assert!(quotas.0.kept.lock().is_empty(), "it has no quota any more");
         });
     }
 

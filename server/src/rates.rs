@@ -4,11 +4,12 @@
 //! proportional to its demand. Nodes exchange their demand every second. So a user may exceed the limit for a second,
 //! and a user of a single node soon gets the whole limit there.
 
+use parking_lot::Mutex;
 use rondel_access::{Demand, Demands};
 use rondel_core::env::Env;
 use rustc_hash::FxHashMap;
 use std::{
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 use tokio::sync::Notify;
@@ -146,13 +147,13 @@ impl Rates {
     /// Whether a user has at least half of each burst left.
     pub(crate) fn has_spare(&self, user: &str) -> bool {
         let until = self.0.env.now() + BURST / 2;
-        self.users().get(user).is_none_or(|pace| pace.requests.over.max(pace.bytes.over) <= until)
+        self.0.users.lock().get(user).is_none_or(|pace| pace.requests.over.max(pace.bytes.over) <= until)
     }
 
     /// Admits a request, or returns the limit that it exceeds.
     pub(crate) fn admit(&self, user: &str, limits: Limits) -> Result<(), Beyond> {
         let now = self.0.env.now();
-        let mut users = self.users();
+        let mut users = self.0.users.lock();
         let pace = self.pace_of(&mut users, user, now);
         pace.sent += 1;
         pace.check(now, limits)?;
@@ -164,7 +165,7 @@ impl Rates {
     /// As [`Self::admit`], but takes nothing from the limits.
     pub(crate) fn check(&self, user: &str, limits: Limits) -> Result<(), Beyond> {
         let now = self.0.env.now();
-        let mut users = self.users();
+        let mut users = self.0.users.lock();
         let pace = self.pace_of(&mut users, user, now);
         pace.check(now, limits).inspect_err(|_| pace.sent += 1)
     }
@@ -172,7 +173,7 @@ impl Rates {
     /// Counts the bytes of a request and its response.
     pub(crate) fn count(&self, user: &str, limit: u64, bytes: u64) {
         let now = self.0.env.now();
-        let mut users = self.users();
+        let mut users = self.0.users.lock();
         let pace = self.pace_of(&mut users, user, now);
         pace.bytes_served = pace.bytes_served.saturating_add(bytes);
         pace.bytes.take(now, bytes, limit);
@@ -181,7 +182,7 @@ impl Rates {
     /// Counts requests that are served whatever the limit.
     pub(crate) fn count_requests(&self, user: &str, limit: u64, requests: u64) {
         let now = self.0.env.now();
-        let mut users = self.users();
+        let mut users = self.0.users.lock();
         let pace = self.pace_of(&mut users, user, now);
 
         pace.sent += requests;
@@ -193,7 +194,11 @@ impl Rates {
     /// new requests.
     pub(crate) fn delay(&self, user: &str) -> Duration {
         let allowed = self.0.env.now() + BURST / 2;
-        self.users().get(user).map_or(Duration::ZERO, |it| it.bytes.over.saturating_duration_since(allowed))
+        self.0
+            .users
+            .lock()
+            .get(user)
+            .map_or(Duration::ZERO, |it| it.bytes.over.saturating_duration_since(allowed))
     }
 
     /// Returns a user's state, creating it if necessary.
@@ -208,7 +213,7 @@ impl Rates {
     /// Returns each user's demand, and forgets idle users.
     fn tell(&self) -> Vec<(String, Demand)> {
         let now = self.0.env.now();
-        let mut users = self.users();
+        let mut users = self.0.users.lock();
         let demands = users.iter_mut().map(|(user, pace)| (user.clone(), pace.tell()));
         let demands = demands.collect();
         users.retain(|_, pace| {
@@ -218,16 +223,12 @@ impl Rates {
     }
 
     fn hear(&self, elsewhere: impl Iterator<Item = (String, Demand)>) {
-        let mut users = self.users();
+        let mut users = self.0.users.lock();
         for (user, demand) in elsewhere {
             if let Some(pace) = users.get_mut(&user) {
                 (pace.requests.elsewhere, pace.bytes.elsewhere) = (demand.requests, demand.bytes);
             }
         }
-    }
-
-    fn users(&self) -> MutexGuard<'_, FxHashMap<String, Pace>> {
-        self.0.users.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -366,7 +367,7 @@ mod tests {
         let rates = Rates::new(&sim.node_env(0));
         let limits = Limits { requests: None, bytes: Some(1_000) };
         assert_eq!(rates.admit(USER, limits), Ok(()));
-        while !rates.users().is_empty() {
+        while !rates.0.users.lock().is_empty() {
             rates.tell();
         }
         rates.count(USER, 1_000, 5_000);

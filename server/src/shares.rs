@@ -7,6 +7,7 @@
 //! Only CPU time is shared this way. The limit falls with each late tick, and rises with each punctual one, so requests
 //! that wait for disks or peers soon have all the room that they need.
 
+use parking_lot::Mutex;
 use rondel_access::Principal;
 use rondel_core::{env::Env, node::RequestTrace};
 use rustc_hash::FxHashMap;
@@ -14,7 +15,7 @@ use std::{
     collections::VecDeque,
     net::IpAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
@@ -159,7 +160,7 @@ impl Shares {
             return self.begin();
         }
         let turn = {
-            let (asker, mut waiting) = (Asker::of(who), self.lock());
+            let (asker, mut waiting) = (Asker::of(who), self.0.waiting.lock());
             if waiting.latest.as_ref() != Some(&asker) && waiting.latest.replace(asker.clone()).is_some() {
                 waiting.alone_from = self.0.looks.load(Ordering::Relaxed).saturating_add(ALONE_AFTER);
             }
@@ -177,7 +178,13 @@ impl Shares {
         if !self.0.is_busy.load(Ordering::Relaxed) {
             return false;
         }
-        let oldest = self.lock().requests.get(&Asker::of(who)).and_then(|requests| Some(requests.front()?.0));
+        let oldest = self
+            .0
+            .waiting
+            .lock()
+            .requests
+            .get(&Asker::of(who))
+            .and_then(|requests| Some(requests.front()?.0));
         oldest.is_some_and(|since| self.0.env.now() >= since + QUEUED_MAX)
     }
 
@@ -192,7 +199,7 @@ impl Shares {
         // The two steps cancel out, so the limit falls only while most ticks are late. A burst or a pause is not enough.
         let adapted = if is_late {
             (limit - limit / 5).max(LIMIT_MIN)
-        } else if limit < LIMIT_INITIAL || !self.lock().turns.is_empty() {
+        } else if limit < LIMIT_INITIAL || !self.0.waiting.lock().turns.is_empty() {
             limit + limit / 4
         } else {
             limit
@@ -229,7 +236,7 @@ impl Shares {
 
     /// Starts as many queued requests as there is room for. Returns whether any were queued.
     fn next(&self) -> bool {
-        let mut waiting = self.lock();
+        let mut waiting = self.0.waiting.lock();
         let has_waited = !waiting.turns.is_empty();
         let mut given_up = Vec::new();
         while self.has_room(&waiting)
@@ -244,10 +251,6 @@ impl Shares {
         drop(waiting);
         drop(given_up);
         has_waited
-    }
-
-    fn lock(&self) -> MutexGuard<'_, RequestQueues> {
-        self.0.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

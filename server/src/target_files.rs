@@ -5,11 +5,12 @@
 
 use crate::DeliveryTargets;
 use metrics::{Recorder, describe_gauge, gauge};
+use parking_lot::Mutex;
 use rondel_core::env::Env;
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -79,14 +80,14 @@ impl<T> TargetFile<T> {
     }
 
     pub(crate) fn get(&self) -> Arc<T> {
-        self.loaded.lock().unwrap_or_else(PoisonError::into_inner).1.clone()
+        self.loaded.lock().1.clone()
     }
 
     /// Reads the file again, blocking the thread.
     pub(crate) fn reload(&self) -> Result<(), String> {
         let text = read(&self.path, self.read_text)?;
 
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded = self.loaded.lock();
         if loaded.0 != text {
             let parsed = Arc::new((self.parse)(&text)?);
             *loaded = (text, parsed);

@@ -13,14 +13,15 @@ pub(crate) use pool::{Dialer, Route};
 use crate::{
     error::{ConnectionError, Error},
     runtime,
-    servers::{Host, Servers, lock},
+    servers::{Host, Servers},
 };
 use bytes::Bytes;
+use parking_lot::Mutex;
 use ring::Ring;
 use rondel_proto::riak::ring::{RondelRingReq, RondelRingResp, RoutingKey};
 use std::{
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -129,7 +130,7 @@ impl Router {
 
     /// Brings the next refresh forward, because an owner has failed.
     pub(crate) fn refresh_soon(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.refresh_at = state.refresh_at.min(state.refreshed_at + REFRESH_PAUSE_MIN);
     }
 
@@ -162,12 +163,12 @@ impl Router {
     }
 
     fn ring(&self) -> Option<Arc<Ring>> {
-        lock(&self.state).ring.clone()
+        self.state.lock().ring.clone()
     }
 
     /// Returns the ring, and starts a refresh if one is due.
     fn ring_in_use(self: &Arc<Self>) -> Option<Arc<Ring>> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if runtime::now() >= state.refresh_at && state.task.as_ref().is_none_or(JoinHandle::is_finished) {
             let router = self.clone();
             // After a failure the requests go on as before, and `refresh` has scheduled the next attempt.
@@ -179,7 +180,7 @@ impl Router {
     /// Fetches the ring, and schedules the next refresh.
     async fn refresh(&self) -> Result<(), Error> {
         let outcome = self.fetch().await;
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let pause = match &outcome {
             Ok(()) => REFRESH_EVERY - runtime::jitter(REFRESH_EVERY / 5),
             Err(error) if error.cause.is_final() => {
@@ -232,7 +233,7 @@ impl Router {
     /// Replaces the ring, unless the response is unchanged or older. Only a seed may name another lineage: a member's
     /// address may have passed to a node of another cluster.
     fn adopt(&self, response: &RondelRingResp, source: Source) -> Result<(), ConnectionError> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let known = state.ring.as_deref().filter(|known| known.lineage == response.lineage);
         match known {
             Some(known) if response.hash == known.hash || response.epoch < known.epoch => return Ok(()),

@@ -13,13 +13,13 @@ use crate::{
     line::{Expected, Line},
     monitor::Monitor,
     runtime,
-    servers::lock,
     socket::Login,
 };
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rondel_proto::riak::ring::RondelRingReq;
 use std::{
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::task::JoinHandle;
@@ -83,7 +83,7 @@ impl Route {
             return;
         }
 
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         state.lines.clear();
         state.retry_at = Some(runtime::now() + BACKOFF.pause_after(1));
     }
@@ -105,7 +105,7 @@ impl Pool {
     }
 
     pub(super) fn is_connected(&self) -> bool {
-        lock(&self.state).lines.iter().any(|line| !line.is_broken())
+        self.state.lock().lines.iter().any(|line| !line.is_broken())
     }
 
     /// Returns the number of requests in flight. For a member that is avoided it returns `None`. So it does without a
@@ -118,7 +118,7 @@ impl Pool {
             return None;
         }
 
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.lines.retain(|line| !line.is_broken());
         if state.lines.is_empty() {
             self.grow(&mut state);
@@ -129,7 +129,7 @@ impl Pool {
 
     /// Returns the least busy connection. If it is busy, the pool grows for later requests.
     fn line(self: &Arc<Self>) -> Option<Arc<Line>> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let least =
             state.lines.iter().filter(|line| !line.is_broken()).min_by_key(|line| line.load())?.clone();
         if least.load() > 0 {
@@ -156,7 +156,7 @@ impl Pool {
 
     async fn connect(self: Arc<Self>) {
         let line = self.verified_line().await;
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.lines.retain(|line| !line.is_broken());
         match line {
             Ok(line) => {

@@ -48,7 +48,7 @@ impl Mock {
         for server in 0..=SEED {
             let script = script.clone();
             addresses
-                .push(TestServer::start(move |request| lock(&script).answer(server, request)).await.address);
+                .push(TestServer::start(move |request| script.lock().answer(server, request)).await.address);
         }
         let client = Client::new([&addresses[SEED]]).with_routing(routing);
         let mock = Self { script, addresses, client };
@@ -77,7 +77,7 @@ impl Mock {
         }
         change(&mut ring);
         ring.set_hash();
-        lock(&self.script).ring = ring;
+        self.script.lock().ring = ring;
     }
 
     async fn connect(&self) -> RoutingStatus {
@@ -101,7 +101,7 @@ impl Mock {
     /// Returns the server that acknowledges a put.
     async fn writer(&self, key: &str) -> usize {
         self.client.bucket("b").put(key, "v", &Context::default()).await.unwrap();
-        lock(&self.script).writes.pop().unwrap()
+        self.script.lock().writes.pop().unwrap()
     }
 
     async fn assert_writes_reach_first_owners(&self, bits: u32, shift: usize) {
@@ -213,7 +213,7 @@ fn the_seed_serves_until_the_ring_and_a_connection_are_there() {
         eventually(async || mock.writer("k").await == first_owner("default", "b", "k", 3)).await;
         let plain = Mock::start(Routing::Seeds).await;
         assert_eq!(plain.connect().await, RoutingStatus::default());
-        assert_eq!((plain.writer("k").await, lock(&plain.script).ring_requests), (SEED, 0));
+        assert_eq!((plain.writer("k").await, plain.script.lock().ring_requests), (SEED, 0));
     });
 }
 
@@ -224,7 +224,7 @@ fn a_move_and_a_split_are_followed_and_an_older_ring_is_ignored() {
         mock.connect().await;
         mock.publish(2, 3, 1, |_| {});
         // The next request finds the refresh due.
-        lock(&mock.client.router().state).refresh_at = runtime::now();
+        mock.client.router().state.lock().refresh_at = runtime::now();
         eventually(async || mock.writer("k").await == (first_owner("default", "b", "k", 3) + 1) % 4).await;
         mock.assert_writes_reach_first_owners(3, 1).await;
         mock.publish(3, 10, 0, |_| {});
@@ -240,14 +240,14 @@ fn failed_owners_are_followed_by_the_others_and_then_by_the_seed() {
     run(async {
         let (mock, first) = (Mock::start(Routing::Owners).await, first_owner("default", "b", "k", 3));
         mock.connect().await;
-        lock(&mock.script).dead.insert(first);
+        mock.script.lock().dead.insert(first);
         assert_eq!(mock.writer("k").await, (first + 1) % 4);
         let once = RetryPolicy { attempts: 1, despite_refusals: false };
         let bucket = mock.client.clone().persisting(once).bucket("b");
         bucket.put("k", "v", &Context::default()).await.expect("the failed owner is not asked again");
-        lock(&mock.script).dead.extend(0..SEED);
+        mock.script.lock().dead.extend(0..SEED);
         assert_eq!(mock.writer("k").await, SEED);
-        lock(&mock.script).dead.clear();
+        mock.script.lock().dead.clear();
         eventually(async || mock.writer("k").await == first).await;
     });
 }
@@ -257,10 +257,10 @@ fn an_increment_that_an_owner_may_have_applied_is_not_repeated() {
     run(async {
         let (mock, first) = (Mock::start(Routing::Owners).await, first_owner("default", "b", "k", 3));
         mock.connect().await;
-        lock(&mock.script).dead.insert(first);
+        mock.script.lock().dead.insert(first);
         let error = mock.client.typed_bucket("default", "b").counter("k").add(1).await.unwrap_err();
         assert!(error.is_unknown() && error.host == mock.addresses[first], "{error}");
-        assert!(lock(&mock.script).writes.is_empty());
+        assert!(mock.script.lock().writes.is_empty());
     });
 }
 
@@ -273,7 +273,7 @@ fn members_that_are_unreachable_unavailable_or_foreign_get_no_requests() {
             ring.members[1].address.clear();
             ring.members[2].available = false;
         });
-        lock(&mock.script).foreign.insert(3);
+        mock.script.lock().foreign.insert(3);
         assert_eq!(mock.connect().await.connected, 0);
         let once = RetryPolicy { attempts: 1, despite_refusals: false };
         let mock = Mock { client: mock.client.persisting(once), ..mock };
@@ -288,13 +288,13 @@ fn members_refresh_the_ring_without_a_seed_but_can_not_change_its_lineage() {
     run(async {
         let mock = Mock::start(Routing::Owners).await;
         mock.connect().await;
-        lock(&mock.script).dead.insert(SEED);
+        mock.script.lock().dead.insert(SEED);
         mock.publish(2, 4, 0, |_| {});
         assert_eq!(mock.connect().await.epoch, Some(2));
         mock.publish(1, 3, 0, |ring| ring.lineage = "recovered".into());
         assert_eq!(mock.client.connect_to_owners().await.unwrap_err().host, mock.addresses[SEED]);
         assert_eq!(mock.client.routing_status().epoch, Some(2));
-        lock(&mock.script).dead.clear();
+        mock.script.lock().dead.clear();
         assert_eq!(mock.connect().await.epoch, Some(1));
     });
 }
@@ -305,13 +305,13 @@ fn an_old_server_or_a_denied_permission_leaves_the_requests_with_the_seeds() {
         for text in ["Unknown message code: 240", "Permission denied: User 'ann' does not have"] {
             let mock = Mock::start(Routing::Owners).await;
             mock.connect().await;
-            lock(&mock.script).seed_says = Some(frame(&RpbErrorResp { errmsg: text.into(), errcode: 0 }));
+            mock.script.lock().seed_says = Some(frame(&RpbErrorResp { errmsg: text.into(), errcode: 0 }));
             let error = mock.client.connect_to_owners().await.unwrap_err();
             assert!(error.to_string().ends_with(text), "{error}");
             for key in 0..20 {
                 assert_eq!(mock.writer(&key.to_string()).await, SEED);
             }
-            assert_eq!((mock.client.routing_status().epoch, lock(&mock.script).ring_requests), (None, 2));
+            assert_eq!((mock.client.routing_status().epoch, mock.script.lock().ring_requests), (None, 2));
         }
     });
 }
@@ -321,7 +321,7 @@ fn an_invalid_ring_is_refused_and_the_known_one_stays() {
     run(async {
         let mock = Mock::start(Routing::Owners).await;
         mock.connect().await;
-        lock(&mock.script).dead.extend(0..SEED);
+        mock.script.lock().dead.extend(0..SEED);
         let refusal = async || mock.client.connect_to_owners().await.unwrap_err().to_string();
         type Change = fn(&mut RondelRingResp);
         let changes: [(Change, &str); 6] = [
@@ -337,9 +337,9 @@ fn an_invalid_ring_is_refused_and_the_known_one_stays() {
             assert!(refusal().await.contains(why), "{why}");
         }
         // The length alone is refused: the client does not wait for the bytes.
-        lock(&mock.script).seed_says = Some(vec![0x7F, 0, 0, 0, wire::RESPONSE_CODE]);
+        mock.script.lock().seed_says = Some(vec![0x7F, 0, 0, 0, wire::RESPONSE_CODE]);
         assert!(refusal().await.contains("where 4194304 are allowed"));
-        lock(&mock.script).dead.clear();
+        mock.script.lock().dead.clear();
         mock.assert_writes_reach_first_owners(3, 0).await;
     });
 }

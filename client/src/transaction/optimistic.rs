@@ -4,11 +4,12 @@
 //! only if all that it has read was true at one instant.
 
 use super::{Addition, Condition, TransactionError, TransactionItem, item::Location, turn::Turn};
-use crate::{Bucket, Client, Context, Object, Value, runtime, servers::lock};
+use crate::{Bucket, Client, Context, Object, Value, runtime};
+use parking_lot::Mutex;
 use rondel_proto::riak::transaction::{RondelTransactionReq, TransactionOp};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -65,7 +66,7 @@ impl Client {
             let transaction = Transaction::new(self, run);
             let shared = transaction.run.clone();
             let result = function(transaction).await;
-            run = lock(&shared).take().unwrap_or_default();
+            run = shared.lock().take().unwrap_or_default();
             run.check_adds()?;
 
             if result.is_err() || (run.writes.is_empty() && run.adds.is_empty()) {
@@ -226,7 +227,7 @@ impl Transaction {
     }
 
     fn with_run<T>(&self, access: impl FnOnce(&mut Run) -> T) -> T {
-        access(lock(&self.run).as_mut().expect("a transaction is used only until its function returns"))
+        access(self.run.lock().as_mut().expect("a transaction is used only until its function returns"))
     }
 }
 

@@ -7,12 +7,10 @@ use crate::{
     test_server::{TestServer, frame, run},
 };
 use TransactionOutcome::{Cancelled, Committed, Repeated};
+use parking_lot::Mutex;
 use rondel_proto::riak::transaction::{RondelTransactionFailure, RondelTransactionResult};
 use rondel_proto::riak::{RiakError, pbc};
-use std::{
-    cell::Cell,
-    sync::{Arc, Mutex},
-};
+use std::{cell::Cell, sync::Arc};
 
 /// Stands for a connection that closes without a response.
 const LOST: Vec<u8> = Vec::new();
@@ -101,7 +99,7 @@ fn read_and_put(script: Vec<Vec<u8>>) -> (Result<u32, TransactionError>, Vec<Ron
     let requests = Arc::new(Mutex::new(Vec::new()));
     let received = requests.clone();
     let server = TestServer::start(move |request| {
-        let mut received = received.lock().unwrap();
+        let mut received = received.lock();
         received.push(RondelTransactionReq::read(request.payload).unwrap());
         script.get(received.len() - 1).filter(|response| !response.is_empty()).cloned()
     });
@@ -119,7 +117,7 @@ fn read_and_put(script: Vec<Vec<u8>>) -> (Result<u32, TransactionError>, Vec<Ron
         };
         client.transact(function).await
     });
-    (result, requests.lock().unwrap().clone())
+    (result, requests.lock().clone())
 }
 
 fn found() -> Vec<u8> {

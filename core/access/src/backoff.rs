@@ -3,11 +3,11 @@
 //! Delays are tracked per network and user name, so a client can't lock out a user on another network. Names are hashed
 //! into a few slots whether or not the user exists, so response times do not reveal which users exist.
 
+use parking_lot::Mutex;
 use rondel_core::env::Env;
 use rustc_hash::FxHashMap;
 use std::{
     net::IpAddr,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -59,7 +59,7 @@ impl LoginBackoff {
     /// the next one further.
     pub(crate) fn wait(&self, who: AttemptKey) -> Option<Duration> {
         let now = self.env.now();
-        let mut notes = self.lock();
+        let mut notes = self.notes.lock();
         let Some(note) = notes.get_mut(&who) else { return Some(Duration::ZERO) };
         let left = note.next.saturating_duration_since(now);
         if left > WAIT_MAX {
@@ -72,12 +72,12 @@ impl LoginBackoff {
     /// Whether an attempt would be delayed now. The call does not extend the delay.
     pub(crate) fn has_to_wait(&self, who: AttemptKey) -> bool {
         let now = self.env.now();
-        self.lock().get(&who).is_some_and(|note| note.next > now)
+        self.notes.lock().get(&who).is_some_and(|note| note.next > now)
     }
 
     pub(crate) fn was_wrong(&self, who: AttemptKey) {
         let now = self.env.now();
-        let mut notes = self.lock();
+        let mut notes = self.notes.lock();
         if notes.len() >= NOTES_MAX && !notes.contains_key(&who) {
             notes.retain(|_, note| note.next > now);
             if notes.len() >= NOTES_MAX {
@@ -91,11 +91,7 @@ impl LoginBackoff {
     }
 
     pub(crate) fn was_right(&self, who: AttemptKey) {
-        self.lock().remove(&who);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, FxHashMap<AttemptKey, Note>> {
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.notes.lock().remove(&who);
     }
 }
 
@@ -141,7 +137,7 @@ mod tests {
         let patience = LoginBackoff::new(&sim.node_env(0));
         for number in 0..20_000u32 {
             patience.was_wrong(patience.who("ann", IpAddr::V4((number << 8).into())));
-            assert!(patience.lock().len() <= NOTES_MAX);
+            assert!(patience.notes.lock().len() <= NOTES_MAX);
         }
     }
 }

@@ -4,6 +4,7 @@
 //! stored: if the aggregator fails, its successor has the full state a second later.
 
 use crate::shared_usage::{ShareUsage, UsageCache, UsageReply};
+use parking_lot::{Mutex, MutexGuard};
 use rondel_core::{
     Cluster, message,
     proto::{Msg, id::NodeId},
@@ -12,11 +13,7 @@ use rondel_core::{
     vnode::{BoxError, Ctx, Handle, Refusal, Registry, Stateless, Vnode},
     wire,
 };
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// The node that serves this key is the aggregator.
 const PLACE: &[u8] = b"demand";
@@ -81,6 +78,10 @@ impl Demands {
 #[derive(Debug, Clone, Default)]
 pub struct DemandReports(Arc<Mutex<BTreeMap<String, ByNode>>>, Arc<Mutex<UsageCache>>);
 
+// The released API is unwind safe, which the locks of `parking_lot` are not.
+impl std::panic::RefUnwindSafe for DemandReports {}
+impl std::panic::UnwindSafe for DemandReports {}
+
 /// Each node's latest report, with its time.
 type ByNode = BTreeMap<NodeId, (u64, Demand)>;
 
@@ -90,7 +91,7 @@ pub struct DemandVnode(DemandReports);
 
 impl DemandVnode {
     pub(crate) fn usage(&self) -> MutexGuard<'_, UsageCache> {
-        self.0.1.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.1.lock()
     }
 }
 
@@ -112,7 +113,7 @@ impl Vnode for DemandVnode {
 impl Handle<Tell> for DemandVnode {
     fn handle(&mut self, tell: &Msg<Tell>, ctx: &mut Ctx<'_, ()>) -> Result<Vec<Demand>, Refusal> {
         let (Tell { node, users }, now) = (tell.to_owned(), ctx.unix_ms());
-        let mut told = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut told = self.0.0.lock();
         told.retain(|_, nodes| {
             nodes.retain(|_, (at, _)| now.saturating_sub(*at) < COUNTS_FOR_MS);
             !nodes.is_empty()

@@ -7,15 +7,13 @@ use crate::{
     Authorities, Role,
     directory::{AUTHORITY, SERVICE, SWITCH, switched},
 };
+use parking_lot::Mutex;
 use rondel_core::{
     consensus::PropertySet,
     node::{ChangeError, Properties, PropertySets},
 };
 use serde_json::{Value, json};
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::BTreeMap;
 
 tokio::task_local! {
     static OBSERVER: Box<dyn Fn(JournalEntry) + Send + Sync>;
@@ -113,13 +111,13 @@ impl JournaledProperties {
             if self.is_of_access
                 && let Some(entry) = JournalEntry::between(name, held, wanted.as_ref())
             {
-                *proposed.lock().unwrap_or_else(PoisonError::into_inner) = Some(entry);
+                *proposed.lock() = Some(entry);
             }
             Ok(wanted)
         };
         let outcome = self.properties.change(name, propose).await;
 
-        if let Some(entry) = proposed.into_inner().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(entry) = proposed.into_inner() {
             // A program without an audit log has no observer.
             let _ = OBSERVER
                 .try_with(|observer| observer(JournalEntry { is_confirmed: outcome.is_ok(), ..entry }));

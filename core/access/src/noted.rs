@@ -4,10 +4,10 @@ use crate::{
     grants::Target,
     permission::{On, Permission},
 };
+use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
     net::IpAddr,
-    sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -51,7 +51,7 @@ impl RequestKindLog {
         on: On<'_>,
     ) {
         let kind = Kind { from, user: user.map(str::to_owned), permission, on: on.into() };
-        let mut notes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut notes = self.0.lock();
         if let Some(last) = notes.get_mut(&kind) {
             *last = now;
             return;
@@ -68,7 +68,7 @@ impl RequestKindLog {
 
     /// Returns the recent kinds of requests, newest first.
     pub(crate) fn all(&self, now: Instant) -> Vec<WouldRefuse> {
-        let notes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let notes = self.0.lock();
         let told = |(kind, last): (&Kind, &Instant)| {
             let Kind { from, user, permission, on } = kind.clone();
             WouldRefuse { from, user, permission, on, last: now.saturating_duration_since(*last) }
@@ -79,7 +79,7 @@ impl RequestKindLog {
     }
 
     pub(crate) fn clear(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.0.lock().clear();
     }
 }
 

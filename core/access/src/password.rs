@@ -6,9 +6,10 @@ use argon2::{
     Algorithm, Argon2, Params, Version,
     password_hash::{PasswordHasher, PasswordVerifier, phc::PasswordHash},
 };
+use parking_lot::Mutex;
 use rondel_core::env::Env;
 use rustc_hash::{FxHashMap, FxHashSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{OnceCell, Semaphore};
 
 /// The cost of a hash: OWASP's second choice for Argon2id, 19 MiB and two passes.
@@ -85,7 +86,7 @@ impl Passwords {
     /// Whether the cache knows this password to be correct.
     pub(crate) fn remembers(&self, hash: &str, password: &[u8]) -> bool {
         let mark = self.mark(hash, password);
-        self.lock().right.contains(&mark)
+        self.known.lock().right.contains(&mark)
     }
 
     /// Verifies a password. Without a `hash`, every password is wrong.
@@ -96,7 +97,7 @@ impl Passwords {
         let hash = hash.unwrap_or(NOBODYS);
         let mark = self.mark(hash, password);
         let cell = {
-            let mut seen = self.lock();
+            let mut seen = self.known.lock();
             if seen.right.contains(&mark) {
                 return Ok(true);
             }
@@ -106,7 +107,7 @@ impl Passwords {
         let is_right = *cell.get_or_init(|| self.verify(hash.to_owned(), password.to_owned())).await;
         drop(under_way);
         if is_right == Ok(true) {
-            let mut seen = self.lock();
+            let mut seen = self.known.lock();
             if seen.right.len() >= REMEMBERED_MAX {
                 seen.right.clear();
             }
@@ -126,10 +127,6 @@ impl Passwords {
         };
         self.env.block(verify).await.map_err(|_| TooMany)
     }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, VerificationCache> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// A caller's share in a running verification, which is cleaned up when the caller finishes or is dropped.
@@ -140,7 +137,7 @@ struct VerificationGuard<'a> {
 
 impl Drop for VerificationGuard<'_> {
     fn drop(&mut self) {
-        self.passwords.lock().under_way.remove(&self.mark);
+        self.passwords.known.lock().under_way.remove(&self.mark);
     }
 }
 
@@ -165,7 +162,7 @@ mod tests {
             assert!(passwords.remembers(&one, b"Test1234"));
             assert!(!passwords.remembers(&other, b"Test1234"), "it may have been changed meanwhile");
             assert_eq!(passwords.is_right(None, b"Test1234").await, Ok(false));
-            assert!(passwords.lock().under_way.is_empty());
+            assert!(passwords.known.lock().under_way.is_empty());
         });
     }
 
@@ -178,7 +175,7 @@ mod tests {
             let free = || (passwords.processors.available_permits(), passwords.places.available_permits());
             let all = free();
             assert_eq!(passwords.is_right(None, b"Test1234").now_or_never(), None);
-            assert!(passwords.lock().under_way.is_empty());
+            assert!(passwords.known.lock().under_way.is_empty());
             assert_eq!(free(), (all.0 - 1, all.1 - 1));
             while free() != all {
                 env.sleep(Duration::from_millis(1)).await;

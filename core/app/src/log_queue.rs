@@ -4,6 +4,7 @@
 //! global, like standard error and the subscriber.
 
 use metrics::{Counter, Recorder, counter, describe_counter};
+use parking_lot::{Condvar, Mutex};
 use rondel_core::{Cluster, node::Members, proto::id::NodeId};
 use std::{
     env,
@@ -12,7 +13,7 @@ use std::{
     mem,
     os::{fd::AsFd as _, unix::fs::MetadataExt as _},
     panic,
-    sync::{Condvar, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::OnceLock,
     thread,
     time::Duration,
 };
@@ -47,7 +48,7 @@ impl QueuedLines {
 impl Write for QueuedLines {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(line).into_owned();
-        let mut queue = queue();
+        let mut queue = QUEUE.lock();
         if queue.bytes + text.len() > QUEUE_BYTES_MAX {
             queue.dropped += 1;
             DROPPED.get().inspect(|dropped| dropped.increment(1));
@@ -104,9 +105,8 @@ pub fn name_peers(cluster: &Cluster) {
 /// Waits until all lines are written. Returns false if standard error is blocked. Only the first call during a blockage
 /// waits for it, for two seconds.
 pub fn flush() -> bool {
-    let waited =
-        CHANGED.wait_timeout_while(queue(), FLUSH_TIMEOUT, |queue| queue.is_busy && !queue.is_blocked);
-    let (mut queue, _) = waited.unwrap_or_else(PoisonError::into_inner);
+    let mut queue = QUEUE.lock();
+    CHANGED.wait_while_for(&mut queue, |queue| queue.is_busy && !queue.is_blocked, FLUSH_TIMEOUT);
     queue.is_blocked = queue.is_busy;
     !queue.is_blocked
 }
@@ -172,12 +172,12 @@ fn write_lines() {
 }
 
 fn next_batch() -> (Vec<Line>, u64) {
-    let mut queue = queue();
+    let mut queue = QUEUE.lock();
     queue.is_busy = !queue.lines.is_empty() || queue.dropped > 0;
     queue.is_blocked = false;
     CHANGED.notify_all();
 
-    let mut queue = CHANGED.wait_while(queue, |queue| !queue.is_busy).unwrap_or_else(PoisonError::into_inner);
+    CHANGED.wait_while(&mut queue, |queue| !queue.is_busy);
     queue.bytes = 0;
     (mem::take(&mut queue.lines), mem::take(&mut queue.dropped))
 }
@@ -191,10 +191,6 @@ fn with_names(line: &str, members: &Members) -> String {
         name.escape_debug().eq(name.chars()).then_some((id, name))
     };
     ids.filter_map(name_of).fold(line.to_owned(), |line, (id, name)| line.replace(id, name))
-}
-
-fn queue() -> MutexGuard<'static, Queue> {
-    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 static QUEUE: Mutex<Queue> =

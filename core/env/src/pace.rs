@@ -2,9 +2,10 @@
 //! which can be changed while they run.
 
 use super::Env;
+use parking_lot::Mutex;
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -23,6 +24,9 @@ struct Budget {
     /// When all bytes charged so far will have been paid off.
     paid_at: Mutex<Option<Instant>>,
 }
+
+// The released API is unwind safe, which the locks of `parking_lot` are not.
+impl std::panic::RefUnwindSafe for Budget {}
 
 impl Default for Pace {
     /// No limit.
@@ -48,7 +52,7 @@ impl Pace {
     pub fn set(&self, bytes_per_s: u64) {
         // The debt of a very low limit could outlast that limit by hours.
         if self.0.bytes_per_s.swap(bytes_per_s, Ordering::Relaxed) < bytes_per_s {
-            *self.0.paid_at.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            *self.0.paid_at.lock() = None;
         }
     }
 
@@ -70,7 +74,7 @@ impl Pace {
     pub fn charge(&self, env: &Env, bytes: u64) -> Duration {
         let now = env.now();
         let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_s().max(1) as f64);
-        let mut paid_at = self.0.paid_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut paid_at = self.0.paid_at.lock();
         let from = paid_at.map_or(now, |paid| paid.max(now));
         *paid_at = Some(from + cost);
         from.saturating_duration_since(now)

@@ -3,11 +3,9 @@
 //! An attempt that turns out to help gets its tokens back. So the detours around one fault never run out, while the same
 //! attempts in a cluster that is slow everywhere soon stop.
 
+use parking_lot::Mutex;
 use std::{
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Instant,
 };
 
@@ -55,6 +53,9 @@ pub struct RetryBudget {
     balance: Mutex<Balance>,
 }
 
+// The released API is unwind safe, which the locks of `parking_lot` are not.
+impl std::panic::RefUnwindSafe for RetryBudget {}
+
 #[derive(Debug)]
 struct Balance {
     tokens: f64,
@@ -76,7 +77,7 @@ impl RetryBudget {
     #[expect(clippy::cast_precision_loss, reason = "the balance is capped far below 2^52")]
     pub fn spend(&self, weight: u32, priority: Priority, now: Instant, slowdown: u32) -> bool {
         let BudgetLimits { burst, per_request, per_second } = self.limits;
-        let mut balance = self.balance();
+        let mut balance = self.balance.lock();
         let elapsed = now.saturating_duration_since(balance.refilled_at.replace(now).unwrap_or(now));
         let earned = self.earned.swap(0, Relaxed) as f64;
         let income = earned * per_request + elapsed.as_secs_f64() * per_second / f64::from(slowdown);
@@ -94,17 +95,13 @@ impl RetryBudget {
 
     /// Returns the tokens of an attempt that has helped, or was not made.
     pub fn refund(&self, weight: u32) {
-        let mut balance = self.balance();
+        let mut balance = self.balance.lock();
         balance.tokens = (balance.tokens + self.limits.cost(weight)).min(self.limits.burst);
     }
 
     /// Returns how often [`Self::spend`] has refused.
     pub fn denials(&self) -> u64 {
         self.denials.load(Relaxed)
-    }
-
-    fn balance(&self) -> MutexGuard<'_, Balance> {
-        self.balance.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

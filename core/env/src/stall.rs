@@ -3,9 +3,10 @@
 //! Whatever waited in the node's sockets during a stall may be old, so that its sender has given up on it. A stall is a gap
 //! between two heartbeats. In production a thread of its own adds heartbeats, so a busy runtime is no stall.
 
+use parking_lot::Mutex;
 use std::{
     sync::{
-        Arc, Mutex, OnceLock, PoisonError, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
     thread,
@@ -32,6 +33,9 @@ pub struct StallDetector {
     /// When the last stall ended.
     resumed: Mutex<Option<Instant>>,
 }
+
+// The released API is unwind safe, which the locks of `parking_lot` are not.
+impl std::panic::RefUnwindSafe for StallDetector {}
 
 /// A stretch of a node's life. A stall begins a period in which the sockets are drained, and then a calm one follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,7 +84,7 @@ impl StallDetector {
     /// Whether a stall has ended within the last `duration`.
     #[must_use]
     pub fn has_resumed_within(&self, duration: Duration, now: Instant) -> bool {
-        let resumed = *self.resumed.lock().unwrap_or_else(PoisonError::into_inner);
+        let resumed = *self.resumed.lock();
         self.has_gap(now) || resumed.is_some_and(|resumed| now < resumed + duration)
     }
 
@@ -94,7 +98,7 @@ impl StallDetector {
 
         // The caller has queued behind the connections that the stall has left readable, so they have had their turn.
         if self.heartbeat(now).is_draining() {
-            let resumed = self.resumed.lock().unwrap_or_else(PoisonError::into_inner);
+            let resumed = self.resumed.lock();
             if resumed.is_some_and(|resumed| now >= resumed + DRAIN_TIME) {
                 self.period.fetch_add(1, SeqCst);
             }
@@ -114,7 +118,7 @@ impl StallDetector {
 
     #[cold]
     fn record_stall(&self, now: Instant) {
-        let mut resumed = self.resumed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut resumed = self.resumed.lock();
         // Another thread may have recorded the same stall.
         if !self.has_gap(now) {
             return;

@@ -4,12 +4,13 @@
 //! tasks are woken, but a `FuturesUnordered` polls its futures in that order. So a wait that can run several times within one
 //! task goes through [`wake_in_order`].
 
+use parking_lot::Mutex;
 use std::{
     cell::RefCell,
     collections::BTreeMap,
     future::poll_fn,
     pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Wake, Waker},
 };
 
@@ -51,17 +52,13 @@ impl WakeQueue {
     }
 
     fn pop(&self) -> Option<Waker> {
-        self.lock().wakers.pop_first().map(|(_, waker)| waker)
+        self.0.lock().wakers.pop_first().map(|(_, waker)| waker)
     }
 
     fn defer(&self, waker: &Waker) -> Waker {
-        let mut queued = self.lock();
+        let mut queued = self.0.lock();
         queued.polls += 1;
         Arc::new(DeferredWaker { queue: self.clone(), poll: queued.polls, waker: waker.clone() }).into()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, QueuedWakes> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -86,6 +83,6 @@ struct DeferredWaker {
 
 impl Wake for DeferredWaker {
     fn wake(self: Arc<Self>) {
-        self.queue.lock().wakers.insert(self.poll, self.waker.clone());
+        self.queue.0.lock().wakers.insert(self.poll, self.waker.clone());
     }
 }

@@ -3,14 +3,15 @@
 //! Future events are kept in one timeline, ordered by time and then by insertion. Times are nanoseconds from one real
 //! instant, because an `Instant` cannot be constructed from a number.
 
-use super::{cpu::Cpu, lock, net::Packet};
+use super::{cpu::Cpu, net::Packet};
+use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
     fmt,
     future::Future,
     pin::Pin,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     task::{Context, Poll, Waker},
@@ -68,7 +69,7 @@ impl Clock {
 
     /// Schedules an event.
     pub(super) fn schedule(&self, at: Nanos, due: Due) -> Slot {
-        let mut timeline = lock(&self.timeline);
+        let mut timeline = self.timeline.lock();
         timeline.count += 1;
         let slot = (at.max(self.nanos()), timeline.count);
         timeline.due.insert(slot, due);
@@ -76,18 +77,18 @@ impl Clock {
     }
 
     fn unschedule(&self, slot: Slot) -> Option<Due> {
-        lock(&self.timeline).due.remove(&slot)
+        self.timeline.lock().due.remove(&slot)
     }
 
     /// When the next thing is due.
     pub(super) fn next(&self) -> Option<Nanos> {
-        lock(&self.timeline).due.first_key_value().map(|(slot, _)| slot.0)
+        self.timeline.lock().due.first_key_value().map(|(slot, _)| slot.0)
     }
 
     /// Advances to `at`, and moves the events that are due into `out`.
     pub(super) fn advance(&self, at: Nanos, out: &mut Vec<Due>) {
         self.now.store(at, Ordering::Relaxed);
-        let mut timeline = lock(&self.timeline);
+        let mut timeline = self.timeline.lock();
         while let Some(entry) = timeline.due.first_entry()
             && entry.key().0 <= at
         {
@@ -97,7 +98,7 @@ impl Clock {
 
     /// Removes all events. The caller drops them outside the lock, since dropping a waker can run arbitrary code.
     pub(super) fn clear(&self) -> Vec<Due> {
-        std::mem::take(&mut lock(&self.timeline).due).into_values().collect()
+        std::mem::take(&mut self.timeline.lock().due).into_values().collect()
     }
 }
 
@@ -133,7 +134,7 @@ impl Sleep {
     /// Registers `waker`. The previous waker is dropped outside the lock.
     fn wait(&mut self, waker: &Waker) {
         if let Some(slot) = self.slot {
-            let mut timeline = lock(&self.clock.timeline);
+            let mut timeline = self.clock.timeline.lock();
             if let Some(Due::Wake(known)) = timeline.due.get_mut(&slot) {
                 let replaced = (!known.will_wake(waker)).then(|| std::mem::replace(known, waker.clone()));
                 drop(timeline);

@@ -1,7 +1,7 @@
 //! Fault injection and inspection: the interface through which a test controls a simulation.
 
 use super::{
-    Activity, CrashMode, Net, SimDisk, World, lock,
+    Activity, CrashMode, Net, SimDisk, World,
     process::{Machine, Process, ProcessEnv},
     stream,
     trace::Event,
@@ -92,7 +92,7 @@ impl Control {
         let machine = self.machine(node);
         let id = self.0.processes.fetch_add(1, Ordering::Relaxed);
         let process = Arc::new(Process::new(id, machine.clone(), stream(self.0.seed, "entropy", id)));
-        lock(&machine.state).processes.push(process.clone());
+        machine.state.lock().processes.push(process.clone());
         self.0.record(&Event::Start { node, process: id });
         Env::new(Arc::new(ProcessEnv { world: self.0.clone(), process }))
     }
@@ -102,7 +102,7 @@ impl Control {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        lock(&self.machine(node).state).boot = Some(Arc::new(move |env| Box::pin(boot(env))));
+        self.machine(node).state.lock().boot = Some(Arc::new(move |env| Box::pin(boot(env))));
         self.boot(node);
     }
 
@@ -117,7 +117,7 @@ impl Control {
 
     fn boot(&self, node: u32) {
         let machine = self.machine(node);
-        let mut state = lock(&machine.state);
+        let mut state = machine.state.lock();
         state.starts += 1;
         let boot = state.boot.clone();
         drop(state);
@@ -189,7 +189,7 @@ impl Control {
     /// Returns how often a node has been started, which reveals restarts between two checks.
     #[must_use]
     pub fn starts(&self, node: u32) -> u64 {
-        lock(&self.machine(node).state).starts
+        self.machine(node).state.lock().starts
     }
 
     /// Returns whether any process is running on a node.
@@ -215,7 +215,7 @@ impl Control {
     /// # Errors
     /// `ConnectionRefused` if nothing listens on the port.
     pub fn connect(&self, node: u32, port: u16) -> io::Result<DuplexStream> {
-        let door = lock(&self.machine(node).state).doors.get(&port).cloned();
+        let door = self.machine(node).state.lock().doors.get(&port).cloned();
         let (client, server) = tokio::io::duplex(SOCKET_BUFFER_BYTES);
         let from = SocketAddr::from(([127, 0, 0, 1], 0));
         let is_let_in = door.is_some_and(|door| door.send((server, from)).is_ok());
@@ -240,7 +240,7 @@ impl Control {
     pub fn set_unix_time(&self, node: u32, time: Duration) {
         let elapsed = i128::from(self.0.boot_nanos());
         let epoch = i128::try_from(time.as_nanos()).unwrap_or(i128::MAX).saturating_sub(elapsed);
-        lock(&self.machine(node).state).unix_epoch_nanos = epoch;
+        self.machine(node).state.lock().unix_epoch_nanos = epoch;
         self.0.record(&Event::SetClock { node, millis: time.as_millis() });
     }
 
@@ -293,10 +293,10 @@ impl Control {
 
     /// Kills all nodes and drops their boot functions, which may hold references to the simulation.
     pub(super) fn kill_all(&self) {
-        let machines: Vec<_> = lock(&self.0.machines).values().cloned().collect();
+        let machines: Vec<_> = self.0.machines.lock().values().cloned().collect();
         for machine in machines {
             self.kill_machine(&machine);
-            let boot = lock(&machine.state).boot.take();
+            let boot = machine.state.lock().boot.take();
             drop(boot);
         }
     }
@@ -307,7 +307,7 @@ impl Control {
 
     fn machine(&self, node: u32) -> Arc<Machine> {
         let world = &self.0;
-        let mut machines = lock(&world.machines);
+        let mut machines = world.machines.lock();
         let new = || {
             let rng = stream(world.seed, "disk", u64::from(node));
             let disk = SimDisk::new(node, rng, world.clock.clone(), world.trace.clone());
@@ -321,7 +321,7 @@ impl World {
     fn kill_machine(&self, machine: &Machine) {
         // A paused machine that is killed and started again is not paused.
         let parked = machine.resume();
-        let processes = std::mem::take(&mut lock(&machine.state).processes);
+        let processes = std::mem::take(&mut machine.state.lock().processes);
         processes.iter().for_each(|process| self.end_process(process));
         self.tasks.unpark(parked);
         self.deaths.notify_waiters();

@@ -3,13 +3,11 @@
 //!
 //! The costs are those of a release build on one core, rounded up.
 
-use super::{clock::Nanos, executor::TaskId, lock};
+use super::{clock::Nanos, executor::TaskId};
+use parking_lot::Mutex;
 use std::{
     collections::VecDeque,
-    sync::{
-        Mutex,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
 /// One poll of a task.
@@ -65,7 +63,7 @@ impl Cpu {
     /// Puts a task in line, unless the CPU is free.
     pub(super) fn request(&self, task: TaskId, now: Nanos) -> CpuTurn {
         let busy_until = self.busy_until.load(Relaxed);
-        let mut queue = lock(&self.run_queue);
+        let mut queue = self.run_queue.lock();
         if queue.is_empty() && busy_until <= now {
             return CpuTurn::Now;
         }
@@ -76,11 +74,11 @@ impl Cpu {
 
     /// Takes the first task out of the line.
     pub(super) fn next_task(&self) -> Option<TaskId> {
-        lock(&self.run_queue).pop_front()
+        self.run_queue.lock().pop_front()
     }
 
     /// Returns when the line must be served again, if a task is waiting.
     pub(super) fn next_turn(&self) -> Option<Nanos> {
-        (!lock(&self.run_queue).is_empty()).then(|| self.busy_until.load(Relaxed))
+        (!self.run_queue.lock().is_empty()).then(|| self.busy_until.load(Relaxed))
     }
 }

@@ -1,6 +1,6 @@
 //! Simulated DNS: one table of names, which all nodes share.
 
-use super::{Control, World, lock};
+use super::{Control, World};
 use rondel_env::BoxFuture;
 use std::{io, net::IpAddr, time::Duration};
 
@@ -14,18 +14,18 @@ pub(super) struct DnsRecord {
 impl Control {
     /// Sets the addresses of a host name. A name without addresses fails to resolve.
     pub fn set_host(&self, name: &str, ips: &[IpAddr]) {
-        lock(&self.world().dns).entry(name.to_owned()).or_default().ips = ips.to_vec();
+        self.world().dns.lock().entry(name.to_owned()).or_default().ips = ips.to_vec();
     }
 
     /// Sets how long later lookups of a host name take.
     pub fn delay_lookups(&self, name: &str, delay: Duration) {
-        lock(&self.world().dns).entry(name.to_owned()).or_default().delay = delay;
+        self.world().dns.lock().entry(name.to_owned()).or_default().delay = delay;
     }
 }
 
 impl World {
     pub(super) fn resolve(&self, name: &str) -> BoxFuture<io::Result<Vec<IpAddr>>> {
-        let DnsRecord { ips, delay } = lock(&self.dns).get(name).cloned().unwrap_or_default();
+        let DnsRecord { ips, delay } = self.dns.lock().get(name).cloned().unwrap_or_default();
         let answered = self.sleep(delay);
         Box::pin(async move {
             answered.await;

@@ -7,10 +7,10 @@ use super::{
     World,
     clock::{Due, Nanos},
     cpu::CpuTurn,
-    lock,
     process::Process,
     trace::Event,
 };
+use parking_lot::Mutex;
 use rondel_env::{BoxFuture, Rng, TaskHandle, WakeQueue};
 use std::{
     borrow::Cow,
@@ -18,7 +18,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     pin::Pin,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     task::{Context, Poll, Wake, Waker},
@@ -87,13 +87,13 @@ impl Wake for TaskWaker {
 
 impl Ready {
     fn push(&self, id: TaskId) {
-        let tasks = &mut lock(&self.0).0;
+        let tasks = &mut self.0.lock().0;
         let at = tasks.partition_point(|other| *other < id);
         tasks.insert(at, id);
     }
 
     fn pick(&self) -> Option<TaskId> {
-        let (tasks, rng) = &mut *lock(&self.0);
+        let (tasks, rng) = &mut *self.0.lock();
         match tasks.len() {
             0 => None,
             1 => tasks.pop(),
@@ -158,7 +158,7 @@ impl Tasks {
 
     fn insert(&self, name: Cow<'static, str>, process: Option<Arc<Process>>, future: BoxFuture) -> TaskId {
         let aborted = process.as_ref().is_some_and(|process| !process.is_alive());
-        let mut slots = lock(&self.slots);
+        let mut slots = self.slots.lock();
         let id = slots.reserve();
         let waker = Arc::new(TaskWaker { id, queued: AtomicBool::new(true), ready: self.ready.clone() });
         slots.slots[id.index as usize].1 = Some(Task { name, future: Some(future), waker, process, aborted });
@@ -169,7 +169,7 @@ impl Tasks {
 
     /// Marks a task to be dropped when it is next picked. The caller may hold locks that the task's destructors need.
     fn abort(&self, id: TaskId) {
-        let Some(waker) = lock(&self.slots).get(id).map(|task| {
+        let Some(waker) = self.slots.lock().get(id).map(|task| {
             task.aborted = true;
             task.waker.clone()
         }) else {
@@ -186,7 +186,9 @@ impl Tasks {
     /// Drops a process's tasks in slot order, and returns their number. A task that is being polled is dropped when
     /// that poll returns.
     pub(super) fn kill(&self, process: &Process) -> usize {
-        let killed = lock(&self.slots)
+        let killed = self
+            .slots
+            .lock()
             .remove_all(|task| task.process.as_deref().is_some_and(|owner| owner.id == process.id));
         let count = killed.len();
         killed.into_iter().for_each(drop);
@@ -195,12 +197,12 @@ impl Tasks {
 
     /// Takes out every task there is.
     pub(super) fn clear(&self) -> Vec<impl Sized> {
-        lock(&self.slots).remove_all(|_| true)
+        self.slots.lock().remove_all(|_| true)
     }
 
     /// The names of the tasks of a node, in the order of their slots.
     pub(super) fn names(&self, node: u32) -> Vec<String> {
-        let slots = lock(&self.slots);
+        let slots = self.slots.lock();
         let of_node = |task: &&Task| task.process.as_ref().is_some_and(|owner| owner.machine.node == node);
         let tasks = slots.slots.iter().filter_map(|(_, task)| task.as_ref());
         tasks.filter(of_node).map(|task| task.name.clone().into_owned()).collect()
@@ -244,7 +246,7 @@ impl World {
     /// On deadlock or livelock, or if virtual time reaches `until`.
     pub(super) fn run<F: Future>(&self, mut main: Pin<&mut F>, until: Nanos) -> F::Output {
         let id = {
-            let mut slots = lock(&self.tasks.slots);
+            let mut slots = self.tasks.slots.lock();
             slots.runs += 1;
             TaskId { index: MAIN, generation: slots.runs }
         };
@@ -276,7 +278,7 @@ impl World {
 
     /// Returns whether a task may run now. Otherwise it waits for its machine's CPU.
     fn gets_cpu(&self, id: TaskId) -> bool {
-        let mut slots = lock(&self.tasks.slots);
+        let mut slots = self.tasks.slots.lock();
         let Some(process) = slots.get(id).and_then(|task| task.process.as_ref()) else { return true };
         let cpu = &process.machine.cpu;
         match cpu.request(id, self.clock.nanos()) {
@@ -311,7 +313,7 @@ impl World {
             process.machine.cpu.finish_poll(self.clock.nanos());
         }
 
-        let mut slots = lock(&self.tasks.slots);
+        let mut slots = self.tasks.slots.lock();
         let over = if ended {
             slots.remove(id);
             Some(future)
@@ -331,7 +333,7 @@ impl World {
     }
 
     fn take(&self, id: TaskId) -> Picked {
-        let mut slots = lock(&self.tasks.slots);
+        let mut slots = self.tasks.slots.lock();
         let Some(task) = slots.get(id) else { return Picked::Nothing };
         if task.process.as_ref().is_some_and(|process| process.machine.park(id)) {
             return Picked::Nothing;
@@ -369,7 +371,7 @@ impl World {
     }
 
     fn livelock(&self, last: TaskId) -> String {
-        let name = lock(&self.tasks.slots).get(last).map(|task| task.name.clone());
+        let name = self.tasks.slots.lock().get(last).map(|task| task.name.clone());
         format!(
             "simulation with seed {} goes round without time passing: {POLLS_PER_INSTANT_MAX} polls at {:?}, the last of \
              task {:?}",

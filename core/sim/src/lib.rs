@@ -58,6 +58,7 @@ pub use net::{Link, Net, Sent, ip, node_of};
 use clock::{Clock, Nanos, Sleep, nanos};
 use executor::Tasks;
 use net::Network;
+use parking_lot::Mutex;
 use process::Machine;
 use rondel_env::Rng;
 use std::{
@@ -67,7 +68,7 @@ use std::{
     ops::Deref,
     pin::pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     thread,
@@ -95,6 +96,9 @@ struct World {
     still_in_a_million: AtomicU32,
     deaths: tokio::sync::Notify,
 }
+
+// The released API is unwind safe, which the locks of `parking_lot` are not.
+impl std::panic::RefUnwindSafe for World {}
 
 impl World {
     /// Returns the true time since the start of the run, including skipped time.
@@ -129,6 +133,9 @@ pub struct Sim {
     running: AtomicBool,
 }
 
+// The released API is unwind safe, which the locks of `parking_lot` are not.
+impl std::panic::RefUnwindSafe for Sim {}
+
 impl Sim {
     /// Creates a simulation. The same seed and program always produce the same run.
     #[must_use]
@@ -161,7 +168,7 @@ impl Sim {
         assert!(!self.running.swap(true, Ordering::Relaxed), "a simulation can't be run from within itself");
         let _running = Running(&self.running);
         let world = self.control.world();
-        let until: Nanos = world.clock.nanos().saturating_add(nanos(*lock(&self.time_max)));
+        let until: Nanos = world.clock.nanos().saturating_add(nanos(*self.time_max.lock()));
         world.run(pin!(future), until)
     }
 
@@ -181,7 +188,7 @@ impl Sim {
 
     /// Limits the virtual time of one run. The default is an hour.
     pub fn set_time_max(&self, time_max: Duration) {
-        *lock(&self.time_max) = time_max;
+        *self.time_max.lock() = time_max;
     }
 }
 
@@ -244,9 +251,4 @@ fn stream(seed: u64, label: &str, number: u64) -> Rng {
     let mut bytes = [0; 8];
     hasher.finalize_xof().fill(&mut bytes);
     Rng::from_seed(u64::from_le_bytes(bytes))
-}
-
-/// Locks a mutex and ignores poisoning, since the panic ends the simulation anyway.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -7,7 +7,6 @@
 use super::{
     Control, World,
     clock::{Due, Nanos, nanos},
-    lock,
     nat::FlowTable,
     process::Process,
     trace::Event,
@@ -379,7 +378,7 @@ impl World {
         let node = if to.ip().to_canonical().is_loopback() { Some(from.0) } else { node_of(to.ip()) };
         let end = (node.unwrap_or(u32::MAX), to.port());
         let (fate, arrivals) = match node {
-            Some(node) => lock(&self.network).fate(from, node, bytes, now),
+            Some(node) => self.network.lock().fate(from, node, bytes, now),
             None => (Fate::Nobody, Vec::new()),
         };
         self.record(&Event::Send { from, to: end, bytes, fate });
@@ -391,7 +390,7 @@ impl World {
     /// Hands a datagram to the socket it is for.
     pub(super) fn deliver(&self, packet: Packet) {
         let (from, to, bytes) = (packet.from, packet.to, packet.datagram.bytes.len());
-        let (fate, waker) = lock(&self.network).deliver(packet, self.clock.nanos());
+        let (fate, waker) = self.network.lock().deliver(packet, self.clock.nanos());
         self.record(&Event::Receive { from, to, bytes, fate });
         if let Some(waker) = waker {
             waker.wake();
@@ -423,17 +422,17 @@ pub struct Net(pub(super) Control);
 impl Net {
     /// Sets the properties of all links, except those set by [`Net::set_link`].
     pub fn set_links(&self, link: Link) {
-        lock(&self.0.world().network).link = link;
+        self.0.world().network.lock().link = link;
     }
 
     /// Sets the properties of the link from `from` to `to`, in that direction only.
     pub fn set_link(&self, from: u32, to: u32, link: Link) {
-        lock(&self.0.world().network).links.insert((from, to), link);
+        self.0.world().network.lock().links.insert((from, to), link);
     }
 
     /// Limits the bytes per second that a node sends to all others together, and likewise those that it receives.
     pub fn limit_bandwidth(&self, node: u32, bytes_per_s: Option<u64>) {
-        let mut network = lock(&self.0.world().network);
+        let mut network = self.0.world().network.lock();
         match bytes_per_s {
             Some(limit) => network.interfaces.insert(node, limit),
             None => network.interfaces.remove(&node),
@@ -442,25 +441,25 @@ impl Net {
 
     /// Undoes every [`Net::set_link`].
     pub fn reset_links(&self) {
-        lock(&self.0.world().network).links.clear();
+        self.0.world().network.lock().links.clear();
     }
 
     /// Drops all datagrams from `from` to `to`, including those in flight. The other direction is unaffected.
     pub fn cut(&self, from: u32, to: u32) {
-        lock(&self.0.world().network).cut.insert((from, to));
+        self.0.world().network.lock().cut.insert((from, to));
         self.changed("cut", from, to);
     }
 
     /// Drops the datagrams from every socket of `from` to one port of `to`, as a stateless firewall does.
     pub fn cut_port(&self, from: u32, to: u32, port: u16) {
-        lock(&self.0.world().network).cut_ports.insert((from, (to, port)));
+        self.0.world().network.lock().cut_ports.insert((from, (to, port)));
         self.changed("cut port", from, to);
     }
 
     /// Drops all datagrams to ephemeral ports for the rest of the run, as a strict firewall does. No member can then relay,
     /// so a [cut](Net::cut) separates two nodes even if a third reaches both.
     pub fn block_ephemeral_ports(&self) {
-        lock(&self.0.world().network).blocks_ephemeral_ports = true;
+        self.0.world().network.lock().blocks_ephemeral_ports = true;
         self.changed("block ephemeral ports", u32::MAX, u32::MAX);
     }
 
@@ -468,13 +467,13 @@ impl Net {
     ///
     /// A flow is a pair of ports, and recovers after 30 s of silence in both directions. New source ports work.
     pub fn make_flows_stale(&self, one: u32, other: u32) {
-        lock(&self.0.world().network).flows.make_stale(one, other);
+        self.0.world().network.lock().flows.make_stale(one, other);
         self.changed("stale flows", one, other);
     }
 
     /// Undoes [`Net::cut`] and [`Net::cut_port`].
     pub fn mend(&self, from: u32, to: u32) {
-        let mut network = lock(&self.0.world().network);
+        let mut network = self.0.world().network.lock();
         network.cut.remove(&(from, to));
         network.cut_ports.retain(|(sender, (receiver, _))| (*sender, *receiver) != (from, to));
         network.flapping.remove(&(from, to));
@@ -509,13 +508,13 @@ impl Net {
         assert!(up + down > Duration::ZERO, "a link that flaps needs a time to be up or down");
         let since = self.0.world().clock.nanos();
         let flapping = Flapping { since, up: nanos(up), down: nanos(down) };
-        lock(&self.0.world().network).flapping.insert((from, to), flapping);
+        self.0.world().network.lock().flapping.insert((from, to), flapping);
         self.changed("flap", from, to);
     }
 
     /// Removes all cuts, flapping and stale flows. Link properties are unchanged.
     pub fn heal(&self) {
-        let mut network = lock(&self.0.world().network);
+        let mut network = self.0.world().network.lock();
         network.cut.clear();
         network.cut_ports.clear();
         network.flows.remove_stale();
@@ -527,19 +526,19 @@ impl Net {
     /// Returns whether the link from `from` to `to` is currently cut.
     #[must_use]
     pub fn is_cut(&self, from: u32, to: u32) -> bool {
-        lock(&self.0.world().network).is_cut(from, to, self.0.world().clock.nanos())
+        self.0.world().network.lock().is_cut(from, to, self.0.world().clock.nanos())
     }
 
     /// Returns whether a new socket of `from` can currently reach a port of `to`.
     #[must_use]
     pub fn reaches_port(&self, from: u32, to: u32, port: u16) -> bool {
-        lock(&self.0.world().network).reaches(from, (to, port), self.0.world().clock.nanos())
+        self.0.world().network.lock().reaches(from, (to, port), self.0.world().clock.nanos())
     }
 
     /// Returns whether any link or port is cut, any link flaps, or any flow is stale.
     #[must_use]
     pub fn has_faults(&self) -> bool {
-        let network = lock(&self.0.world().network);
+        let network = self.0.world().network.lock();
         !network.cut.is_empty()
             || !network.cut_ports.is_empty()
             || !network.flapping.is_empty()
@@ -549,20 +548,20 @@ impl Net {
     /// Returns the virtual time at which such a fault was last injected or removed.
     #[must_use]
     pub fn changed_at(&self) -> Duration {
-        Duration::from_nanos(lock(&self.0.world().network).changed_at)
+        Duration::from_nanos(self.0.world().network.lock().changed_at)
     }
 
     /// Returns `node` and the nodes that may have exchanged information with it since `since`: datagrams have passed
     /// both ways, directly or through other nodes.
     #[must_use]
     pub fn in_touch(&self, node: u32, since: Duration) -> BTreeSet<u32> {
-        lock(&self.0.world().network).in_touch(node, nanos(since))
+        self.0.world().network.lock().in_touch(node, nanos(since))
     }
 
     /// Returns what a node has sent so far.
     #[must_use]
     pub fn sent(&self, node: u32) -> Sent {
-        let network = lock(&self.0.world().network);
+        let network = self.0.world().network.lock();
         network.sent.range((node, 0)..=(node, u16::MAX)).fold(Sent::default(), |total, (_, sent)| Sent {
             datagrams: total.datagrams + sent.datagrams,
             bytes: total.bytes + sent.bytes,
@@ -572,11 +571,11 @@ impl Net {
     /// Returns what a node has sent so far from one port.
     #[must_use]
     pub fn sent_from(&self, node: u32, port: u16) -> Sent {
-        lock(&self.0.world().network).sent.get(&(node, port)).copied().unwrap_or_default()
+        self.0.world().network.lock().sent.get(&(node, port)).copied().unwrap_or_default()
     }
 
     fn changed(&self, change: &str, from: u32, to: u32) {
-        lock(&self.0.world().network).changed_at = self.0.world().clock.nanos();
+        self.0.world().network.lock().changed_at = self.0.world().clock.nanos();
         self.0.world().record(&Event::Link { change, from, to });
     }
 }

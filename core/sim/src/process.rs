@@ -4,8 +4,9 @@
 //! sockets, open files and a source of entropy. Once it is dead, its tasks never run, its sockets are closed and its
 //! file operations fail.
 
-use super::{World, clock, cpu::Cpu, disk::SimDisk, executor::TaskId, lock, quic, tls, trace::Event};
+use super::{World, clock, cpu::Cpu, disk::SimDisk, executor::TaskId, quic, tls, trace::Event};
 use futures_util::future::{BoxFuture as ScopedFuture, Either, select};
+use parking_lot::Mutex;
 use quinn::AsyncUdpSocket;
 use rondel_env::{Backend, BoxFuture, Disk, Env, Listener, Rng, TaskHandle, WorkerKind};
 use std::{
@@ -15,7 +16,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     pin::pin,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -86,7 +87,7 @@ impl Machine {
     }
 
     pub(super) fn is_running(&self) -> bool {
-        !lock(&self.state).processes.is_empty()
+        !self.state.lock().processes.is_empty()
     }
 
     pub(super) fn pause(&self) {
@@ -96,7 +97,7 @@ impl Machine {
     /// Unpauses the machine, and returns its parked tasks.
     pub(super) fn resume(&self) -> Vec<TaskId> {
         self.paused.store(false, Ordering::Relaxed);
-        std::mem::take(&mut lock(&self.parked))
+        std::mem::take(&mut self.parked.lock())
     }
 
     pub(super) fn is_paused(&self) -> bool {
@@ -107,7 +108,7 @@ impl Machine {
     pub(super) fn park(&self, task: TaskId) -> bool {
         let paused = self.is_paused();
         if paused {
-            lock(&self.parked).push(task);
+            self.parked.lock().push(task);
         }
         paused
     }
@@ -151,13 +152,13 @@ impl Process {
         if in_a_million == 0 {
             return None;
         }
-        let mut entropy = lock(&self.entropy);
+        let mut entropy = self.entropy.lock();
         let (least, most) = STILL[usize::from(entropy.chance(0.1))];
         entropy.chance(f64::from(in_a_million) / 1e6).then(|| entropy.between(least, most))
     }
 
     fn work_delay(&self) -> Duration {
-        lock(&self.entropy).between(WORK_DELAY.0, WORK_DELAY.1)
+        self.entropy.lock().between(WORK_DELAY.0, WORK_DELAY.1)
     }
 }
 
@@ -184,7 +185,7 @@ impl Backend for ProcessEnv {
 
     fn unix_time(&self) -> Duration {
         self.world.activity.clock_reads.increment();
-        let epoch = lock(&self.process.machine.state).unix_epoch_nanos;
+        let epoch = self.process.machine.state.lock().unix_epoch_nanos;
         let now = epoch + i128::from(self.world.boot_nanos());
         Duration::from_nanos(u64::try_from(now.max(0)).unwrap_or(u64::MAX))
     }
@@ -200,7 +201,7 @@ impl Backend for ProcessEnv {
     }
 
     fn entropy(&self, out: &mut [u8]) {
-        let mut entropy = lock(&self.process.entropy);
+        let mut entropy = self.process.entropy.lock();
         for chunk in out.chunks_mut(8) {
             chunk.copy_from_slice(&entropy.u64().to_le_bytes()[..chunk.len()]);
         }
@@ -256,7 +257,7 @@ impl Backend for ProcessEnv {
 
     fn listen(&self, addr: SocketAddr) -> io::Result<Listener> {
         let (door, coming) = mpsc::unbounded_channel();
-        let doors = &mut lock(&self.process.machine.state).doors;
+        let doors = &mut self.process.machine.state.lock().doors;
         doors.retain(|_, door| !door.is_closed());
         let any = || (1024..).find(|port| !doors.contains_key(port)).unwrap_or(addr.port());
         let addr = SocketAddr::new(addr.ip(), if addr.port() == 0 { any() } else { addr.port() });
@@ -311,7 +312,7 @@ impl World {
     /// Ends a process: no more tasks, sockets or files.
     pub(super) fn end_process(&self, process: &Process) {
         process.end();
-        let waiting = lock(&self.network).close_all(process.id);
+        let waiting = self.network.lock().close_all(process.id);
         drop(waiting);
         process.machine.disk.release(process.id);
         let tasks = self.tasks.kill(process);

@@ -4,7 +4,6 @@ use super::{
     World,
     clock::Sleep,
     cpu::datagram_nanos,
-    lock,
     net::{self, Datagram, End},
     process::Process,
     trace::Event,
@@ -125,7 +124,7 @@ impl Socket {
         if !ip.is_unspecified() && !ip.is_loopback() && net::node_of(ip) != Some(node) {
             return Err(io::ErrorKind::AddrNotAvailable.into());
         }
-        let (number, port) = lock(&world.network).bind(process, addr.port())?;
+        let (number, port) = world.network.lock().bind(process, addr.port())?;
         world.record(&Event::Bind { node, port });
         let local = SocketAddr::new(addr.ip(), port);
         Ok(Self { world: world.clone(), process: process.clone(), local, end: (node, port), number })
@@ -174,7 +173,7 @@ impl AsyncUdpSocket for Socket {
         buffers: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let mut network = lock(&self.world.network);
+        let mut network = self.world.network.lock();
         let mut count = 0;
         for (buffer, meta) in buffers.iter_mut().zip(metas) {
             let Some(datagram) = network.take(self.end, self.number) else { break };
@@ -211,7 +210,7 @@ impl AsyncUdpSocket for Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        let waiting = lock(&self.world.network).close(self.end, self.number);
+        let waiting = self.world.network.lock().close(self.end, self.number);
         drop(waiting);
     }
 }

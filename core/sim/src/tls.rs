@@ -4,7 +4,7 @@
 //! determine how far that gets. The bytes on the simulated wire must therefore be reproducible. Only the private key of
 //! the X25519 exchange and the handshake's random values differ from production.
 
-use super::lock;
+use parking_lot::Mutex;
 use rondel_env::{Rng, tls_crypto};
 use rustls::{
     Error, NamedGroup, PeerMisbehaved,
@@ -12,7 +12,7 @@ use rustls::{
         ActiveKeyExchange, CryptoProvider, GetRandomFailed, SecureRandom, SharedSecret, SupportedKxGroup,
     },
 };
-use std::{fmt, sync::Mutex};
+use std::fmt;
 use x25519_dalek::{PublicKey, StaticSecret};
 
 /// Returns the production provider with `rng` as its randomness. Leaks a few bytes, since rustls needs `'static`
@@ -30,7 +30,7 @@ struct Seeded {
 
 impl Seeded {
     fn fill_from_seed(&self, out: &mut [u8]) {
-        let mut rng = lock(&self.rng);
+        let mut rng = self.rng.lock();
         for chunk in out.chunks_mut(8) {
             chunk.copy_from_slice(&rng.u64().to_le_bytes()[..chunk.len()]);
         }

@@ -4,13 +4,13 @@
 //! (files, offsets, sizes, outcomes) and faults. Contents are left out, since any difference that matters shows in
 //! these.
 
-use super::{clock::Nanos, executor::TaskId, lock};
+use super::{clock::Nanos, executor::TaskId};
+use parking_lot::Mutex;
 use std::{
     collections::VecDeque,
     fmt,
     hash::{Hash, Hasher},
     io,
-    sync::Mutex,
 };
 
 /// Events are buffered before hashing, because BLAKE3 is slow on small inputs.
@@ -61,7 +61,7 @@ impl Trace {
     }
 
     pub(super) fn record(&self, at: Nanos, event: &Event<'_>) {
-        let mut record = lock(&self.0);
+        let mut record = self.0.lock();
         record.buffer.write(&at.to_le_bytes());
         event.hash(&mut record.buffer);
         if record.buffer.0.len() >= BUFFER_BYTES {
@@ -74,21 +74,21 @@ impl Trace {
     }
 
     pub(super) fn hash(&self) -> blake3::Hash {
-        let mut record = lock(&self.0);
+        let mut record = self.0.lock();
         record.flush();
         record.hasher.finalize()
     }
 
     pub(super) fn keep(&self, lines_max: usize) {
-        lock(&self.0).kept = Some(LastLines { lines: VecDeque::new(), lines_max });
+        self.0.lock().kept = Some(LastLines { lines: VecDeque::new(), lines_max });
     }
 
     pub(super) fn kept(&self) -> Vec<String> {
-        lock(&self.0).kept.as_ref().map(|kept| kept.lines.iter().cloned().collect()).unwrap_or_default()
+        self.0.lock().kept.as_ref().map(|kept| kept.lines.iter().cloned().collect()).unwrap_or_default()
     }
 
     pub(super) fn write_to(&self, writer: Box<dyn io::Write + Send>) {
-        lock(&self.0).writer = Some(writer);
+        self.0.lock().writer = Some(writer);
     }
 }
 

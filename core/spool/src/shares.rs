@@ -1,10 +1,8 @@
 //! Working memory, of which no client can take all.
 
+use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
-use std::{
-    pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{pin::pin, sync::Arc};
 use tokio::sync::Notify;
 
 /// A client may hold this many times as much as it leaves free: three quarters alone, and three sevenths beside one other.
@@ -16,6 +14,9 @@ pub(crate) struct SharedMemory {
     state: Mutex<State>,
     changed: Notify,
 }
+
+// The released API is unwind safe, which the locks of `parking_lot` are not.
+impl std::panic::RefUnwindSafe for SharedMemory {}
 
 #[derive(Default)]
 struct State {
@@ -51,7 +52,7 @@ impl SharedMemory {
 
     /// Takes memory if the client's share has room, and none of its requests waits.
     pub(crate) fn try_take(self: &Arc<Self>, client: &str, bytes: usize) -> Option<Share> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let has_queue = state.clients.get(client).is_some_and(|client| client.waiting > 0);
         if has_queue { None } else { self.grant(&mut state, client, bytes) }
     }
@@ -62,7 +63,7 @@ impl SharedMemory {
         }
 
         let queue = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             let entry = state.clients.entry(client.into()).or_default();
             entry.waiting += 1;
             Arc::clone(&entry.queue)
@@ -72,7 +73,7 @@ impl SharedMemory {
         loop {
             let mut changed = pin!(self.changed.notified());
             changed.as_mut().enable();
-            let share = self.grant(&mut self.state(), client, bytes);
+            let share = self.grant(&mut self.state.lock(), client, bytes);
             match share {
                 Some(share) => return share,
                 None => changed.await,
@@ -99,7 +100,7 @@ impl SharedMemory {
 
     /// Changes a client's entry, and has the waiting requests look again.
     fn update(&self, client: &str, released: usize, change: impl FnOnce(&mut Client)) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.used -= released;
         if let Some(entry) = state.clients.get_mut(client) {
             change(entry);
@@ -108,10 +109,6 @@ impl SharedMemory {
             }
         }
         self.changed.notify_waiters();
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -145,10 +142,10 @@ mod tests {
         drop(scans);
         assert!(memory.try_take("ann", 1).is_none(), "a client's own requests keep their order");
         let batch = batch.now_or_never().unwrap();
-        assert_eq!(memory.state().used, 96 + 8);
+        assert_eq!(memory.state.lock().used, 96 + 8);
 
         drop((batch, query));
-        assert!(memory.state().clients.is_empty());
+        assert!(memory.state.lock().clients.is_empty());
     }
 
     #[test]

@@ -5,13 +5,14 @@
 
 use crate::{SpoolFile, Turnstiles};
 use metrics::{Counter, Gauge, Recorder, Unit, counter, describe_counter, describe_gauge, gauge};
+use parking_lot::{Mutex, MutexGuard};
 use rondel_env::Env;
 use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -97,7 +98,7 @@ impl Spool {
     /// Whether the spool was full or has failed within this time.
     #[must_use]
     pub fn has_failed_within(&self, period: Duration) -> bool {
-        lock(&self.0.failed_at).is_some_and(|at| self.env().now() < at + period)
+        self.0.failed_at.lock().is_some_and(|at| self.env().now() < at + period)
     }
 
     pub(crate) fn env(&self) -> &Env {
@@ -117,7 +118,7 @@ impl Spool {
         });
         done.await.map_err(io::Error::other)?.inspect_err(|_| {
             self.0.failures.increment(1);
-            *lock(&self.0.failed_at) = Some(self.env().now());
+            *self.0.failed_at.lock() = Some(self.env().now());
         })
     }
 
@@ -133,7 +134,7 @@ impl Spool {
         remove(self.env(), path);
         self.0.bytes.decrement(bytes as f64);
 
-        let mut usage = lock(&self.0.usage);
+        let mut usage = self.0.usage.lock();
         if let Some((client, used)) = usage.remove_entry(client).filter(|(_, used)| *used > bytes) {
             usage.insert(client, used - bytes);
         }
@@ -145,15 +146,11 @@ impl Spool {
         bytes: u64,
     ) -> Result<MutexGuard<'_, BTreeMap<String, u64>>, SpoolError> {
         let on_disk = self.env().disk().free_bytes(&self.0.dir)?.saturating_sub(self.0.disk_reserve_bytes);
-        let usage = lock(&self.0.usage);
+        let usage = self.0.usage.lock();
         let free = on_disk.min(BYTES_MAX.saturating_sub(usage.values().sum()));
         let used = usage.get(client).copied().unwrap_or(0);
         if used + bytes <= free.saturating_sub(bytes) { Ok(usage) } else { Err(SpoolError::Full) }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn remove(env: &Env, path: &Path) {

@@ -8,12 +8,13 @@ mod queue;
 pub use queue::{DeliveryOutcome, QueueStep};
 
 use crate::env::{Env, TaskHandle};
+use parking_lot::Mutex;
 use queue::KeyQueue;
 use std::{
     collections::BTreeMap,
     fmt,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Instant,
@@ -34,6 +35,9 @@ pub struct Inbox<D, K, N = ()> {
     /// Signals a queue without a task.
     changed: Notify,
 }
+
+// The released API is unwind safe, which the locks of `parking_lot` are not.
+impl<D, K, N> std::panic::RefUnwindSafe for Inbox<D, K, N> {}
 
 #[derive(Default)]
 struct DestinationQueue<K, N> {
@@ -82,7 +86,7 @@ where
         is_hint: bool,
         visit: impl FnOnce(&mut N),
     ) -> QueueLoad {
-        let mut queues = self.lock();
+        let mut queues = self.queues.lock();
         if queues.len() >= DESTINATIONS_MAX && !queues.contains_key(&destination) {
             return QueueLoad::default();
         }
@@ -101,7 +105,7 @@ where
 
     /// Returns the latest error of each destination that has failing keys.
     pub fn errors(&self) -> Vec<(D, String)> {
-        let queues = self.lock();
+        let queues = self.queues.lock();
         let errors =
             queues.iter().filter_map(|(to, queue)| Some((to.clone(), queue.keys.error()?.to_owned())));
         errors.take(ERRORS_MAX).collect()
@@ -134,7 +138,7 @@ where
 
     /// Returns the queues that need a task, and forgets the tasks that have ended.
     fn take_new(self: &Arc<Self>, handles: &mut BTreeMap<D, TaskHandle>) -> Vec<Deliveries<D, K, N>> {
-        let mut queues = self.lock();
+        let mut queues = self.queues.lock();
         handles.retain(|destination, _| queues.contains_key(destination));
 
         let mut new = Vec::new();
@@ -148,12 +152,6 @@ where
             });
         }
         new
-    }
-}
-
-impl<D, K, N> Inbox<D, K, N> {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<D, DestinationQueue<K, N>>> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -176,7 +174,7 @@ impl<D: Ord, K: Ord + Clone + Default, N> Deliveries<D, K, N> {
 
     /// Returns the next step, and removes the queue if it is empty.
     pub fn step(&self, now: Instant) -> QueueStep<K> {
-        let mut queues = self.inbox.lock();
+        let mut queues = self.inbox.queues.lock();
         let step = queues.get_mut(&self.destination).map_or(QueueStep::Empty, |queue| queue.keys.step(now));
         if step == QueueStep::Empty {
             queues.remove(&self.destination);
@@ -191,7 +189,7 @@ impl<D: Ord, K: Ord + Clone + Default, N> Deliveries<D, K, N> {
 
     /// Ends the delivery of a key that a step has handed out.
     pub fn finish(&self, key: K, outcome: DeliveryOutcome, now: Instant) {
-        let mut queues = self.inbox.lock();
+        let mut queues = self.inbox.queues.lock();
         let capacity = capacity(queues.len());
         if let Some(queue) = queues.get_mut(&self.destination) {
             queue.keys.finish(key, outcome, capacity, now);
@@ -199,13 +197,13 @@ impl<D: Ord, K: Ord + Clone + Default, N> Deliveries<D, K, N> {
     }
 
     pub fn with_note<T>(&self, visit: impl FnOnce(&mut N) -> T) -> Option<T> {
-        self.inbox.lock().get_mut(&self.destination).map(|queue| visit(&mut queue.note))
+        self.inbox.queues.lock().get_mut(&self.destination).map(|queue| visit(&mut queue.note))
     }
 
     fn begin(&self) {
         // The deliveries of a run that has panicked never finish. The scan finds their keys again.
         if self.has_run.swap(true, Ordering::Relaxed)
-            && let Some(queue) = self.inbox.lock().get_mut(&self.destination)
+            && let Some(queue) = self.inbox.queues.lock().get_mut(&self.destination)
         {
             queue.keys = KeyQueue::default();
         }
@@ -215,7 +213,7 @@ impl<D: Ord, K: Ord + Clone + Default, N> Deliveries<D, K, N> {
 impl<D, K, N> Drop for Tasks<'_, D, K, N> {
     fn drop(&mut self) {
         self.handles.values().for_each(TaskHandle::abort);
-        self.inbox.lock().clear();
+        self.inbox.queues.lock().clear();
     }
 }
 

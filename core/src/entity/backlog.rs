@@ -4,7 +4,6 @@
 
 use super::{
     host::EntityHost,
-    lock,
     record::{EntityRecord, Invocation},
 };
 use crate::{Cluster, register::RegisterError, request::IndexRange, vnode::Index};
@@ -107,7 +106,7 @@ pub(crate) async fn survey(node: &Cluster, kind: &str) -> Result<EntityBacklog, 
     let now_ms = node.env().unix_ms();
     for shard in &node.entity_host().shards {
         for mailbox in shard.mailboxes().iter().filter(|mailbox| mailbox.kind.name == kind) {
-            backlog.include(*lock(&mailbox.sizes), now_ms);
+            backlog.include(*mailbox.sizes.lock(), now_ms);
         }
     }
 

@@ -4,10 +4,7 @@
 //! from before the first step that rests on another entity, and the backup saves that image. Each shard has a marker, so
 //! that sends depend on the backup's own lease only while a backup runs.
 
-use super::{
-    lock,
-    record::{BackupImage, EntityRecord},
-};
+use super::record::{BackupImage, EntityRecord};
 use crate::{
     Cluster,
     caspaxos::Payload,
@@ -17,10 +14,8 @@ use crate::{
     transaction::SnapshotError,
 };
 use futures_util::future::{try_join, try_join_all};
-use std::{
-    sync::Mutex,
-    time::{Duration, Instant},
-};
+use parking_lot::Mutex;
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// The lease whose token identifies the running backup.
@@ -44,14 +39,14 @@ impl BackupMarker {
     /// Returns the id of the backup that is reading entities.
     pub(super) async fn running_backup(&self, node: &Cluster) -> Result<Option<u64>, RegisterError> {
         let now = node.env().now();
-        if lock(&self.absent_until).is_some_and(|until| now < until) {
+        if self.absent_until.lock().is_some_and(|until| now < until) {
             return Ok(None);
         }
         if node.lease_token(&self.lease).await?.is_some() {
             return node.lease_token(BACKUP_LEASE).await;
         }
 
-        *lock(&self.absent_until) = Some(now + CACHED_FOR);
+        *self.absent_until.lock() = Some(now + CACHED_FOR);
         Ok(None)
     }
 }

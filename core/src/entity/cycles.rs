@@ -3,7 +3,6 @@
 //! A turn records its edge before it sends a call. So the call that closes a cycle finds all other edges when it arrives.
 
 use super::{
-    lock,
     mailbox::EntityMailbox,
     message::{AwaitedCall, EntityAction, HostReply},
     record::Address,
@@ -38,7 +37,7 @@ impl WaitingTurn {
     pub(super) fn enter(node: &Cluster, callee: &Address) -> Option<Self> {
         let mailbox = RUNNING.try_with(Arc::clone).ok()?;
         let id = node.env().random_u64();
-        lock(&mailbox.awaited).push(AwaitedCall { id, callee: callee.clone() });
+        mailbox.awaited.lock().push(AwaitedCall { id, callee: callee.clone() });
         Some(Self { mailbox, id })
     }
 
@@ -49,7 +48,7 @@ impl WaitingTurn {
 
 impl Drop for WaitingTurn {
     fn drop(&mut self) {
-        lock(&self.mailbox.awaited).retain(|call| call.id != self.id);
+        self.mailbox.awaited.lock().retain(|call| call.id != self.id);
     }
 }
 

@@ -3,7 +3,6 @@
 use super::{
     cycles,
     definition::EntityKind,
-    lock,
     mailbox::{EntityMailbox, QueuedRequest},
     message::{ActionDetail, EntityAction, HostOutcome, HostReply, HostRequest},
     record::Address,
@@ -13,10 +12,11 @@ use crate::{
     Cluster, caspaxos::decode, lease::TTL_DEFAULT, register::RegisterError, reply::FailureCode,
     request::RequestError, vnode::master::RowRequest,
 };
+use parking_lot::Mutex;
 use rondel_proto::{Wire as _, boxed};
 use std::{
     sync::{
-        Arc, Mutex, Weak,
+        Arc, Weak,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -101,7 +101,7 @@ impl EntityHost {
         }
 
         // The previous victims may not have freed their memory yet.
-        let mut evicted = lock(&self.evicted);
+        let mut evicted = self.evicted.lock();
         while evicted.pop_if(|mailbox| mailbox.strong_count() == 0).is_some() {}
         if !evicted.is_empty() {
             return;

@@ -3,14 +3,14 @@
 use super::{
     backlog::RecordSizes,
     definition::EntityKind,
-    lock,
     message::{ActionDetail, AwaitedCall, EntityAction, HostOutcome, HostReply},
     record::Address,
 };
 use crate::request::RequestError;
+use parking_lot::Mutex;
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
@@ -83,7 +83,7 @@ impl EntityMailbox {
 
     /// Queues a request, or answers it if the mailbox is closed or full.
     pub(super) fn post(&self, request: QueuedRequest, now: Instant) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.is_closed {
             return request.redirect();
         }
@@ -114,7 +114,7 @@ impl EntityMailbox {
     /// To learn that a send finds no room costs a read and a turn. Thousands of senders would leave no time for anything else.
     pub(super) fn refuse_notices(&self, sender_load_max: u64, now: Instant) {
         let refusal = NoticeRefusal { sender_load_max, until: now + REFUSAL_TIME };
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.refusal = Some(refusal);
 
         for request in std::mem::take(&mut state.waiting.requests) {
@@ -126,14 +126,14 @@ impl EntityMailbox {
     }
 
     pub(super) fn post_delivery(&self, receiver: Address, outcome: HostOutcome) {
-        lock(&self.state).waiting.deliveries.push((receiver, outcome));
+        self.state.lock().waiting.deliveries.push((receiver, outcome));
         self.changed.notify_one();
     }
 
     /// Takes the work that may share a write. If there is none, the instance counts as idle from `idle_since`.
     /// A timer that is due is work too.
     pub(super) fn take_batch(&self, idle_since: Option<Instant>, has_due_timer: bool) -> Option<MailBatch> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let mut batch = std::mem::take(&mut state.waiting);
         if batch.requests.is_empty() && batch.deliveries.is_empty() {
             state.idle_since = idle_since.filter(|_| !has_due_timer);
@@ -151,16 +151,16 @@ impl EntityMailbox {
     }
 
     pub(super) fn idle_since(&self) -> Option<Instant> {
-        lock(&self.state).idle_since
+        self.state.lock().idle_since
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        lock(&self.state).is_closed
+        self.state.lock().is_closed
     }
 
     /// Ends the instance after its current batch, and sends the waiting requests to its successor.
     pub(super) fn close(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.is_closed = true;
         state.waiting.requests.drain(..).for_each(QueuedRequest::redirect);
         self.changed.notify_one();
@@ -168,7 +168,7 @@ impl EntityMailbox {
 
     /// Ends the instance unless it has had a request meanwhile, and returns whether it did.
     pub(super) fn close_if_idle_since(&self, since: Instant) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let is_idle = state.idle_since == Some(since);
         if is_idle {
             state.is_closed = true;

@@ -78,10 +78,7 @@ use crate::{
 };
 use definition::EntityKind;
 use host::EntityHost;
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 /// The maximum size of an encoded state.
 pub const STATE_BYTES_MAX: usize = 256 << 10;
@@ -124,10 +121,6 @@ impl Builder {
         self.context_or_default::<EntityHost>().memory_bytes_max = bytes;
         self
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn millis(duration: Duration) -> u64 {

@@ -7,7 +7,6 @@ use super::{
     backup::BackupMarker,
     definition::EntityKind,
     instance::{EntityInstance, TURN_MAX},
-    lock,
     mailbox::{EntityMailbox, QueuedRequest},
     message::{AwaitedCall, HostReply},
     record::Address,
@@ -24,11 +23,12 @@ use crate::{
     vnode::handle::service_code,
 };
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use parking_lot::Mutex;
 use rondel_proto::id::{NodeId, Position};
 use rustc_hash::FxHashMap;
 use std::{
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -139,7 +139,7 @@ impl EntityShard {
     ) -> Result<Option<HostReply>, RegisterError> {
         loop {
             let changed = self.phase_changed.notified();
-            let is_first = match &mut lock(&self.state).phase {
+            let is_first = match &mut self.state.lock().phase {
                 ShardPhase::Hosting { .. } => return Ok(None),
                 ShardPhase::Elsewhere(holder) => return Ok(Some(HostReply::Elsewhere(*holder))),
                 ShardPhase::Failed(error) => return Err(error.clone()),
@@ -165,7 +165,7 @@ impl EntityShard {
         address: Address,
         request: QueuedRequest,
     ) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let ShardPhase::Hosting { term } = state.phase else { return request.redirect() };
         if let Some(mailbox) = state.mailboxes.get(&address) {
             return mailbox.post(request, node.env().now());
@@ -183,15 +183,15 @@ impl EntityShard {
 
     /// Lets an entity have a new instance.
     pub(super) fn remove(&self, address: &Address) {
-        lock(&self.state).mailboxes.remove(address);
+        self.state.lock().mailboxes.remove(address);
     }
 
     pub(super) fn instances(&self) -> usize {
-        lock(&self.state).mailboxes.len()
+        self.state.lock().mailboxes.len()
     }
 
     pub(super) fn is_hosting(&self) -> bool {
-        matches!(lock(&self.state).phase, ShardPhase::Hosting { .. })
+        matches!(self.state.lock().phase, ShardPhase::Hosting { .. })
     }
 
     pub(super) fn is_leaving(&self) -> bool {
@@ -199,7 +199,7 @@ impl EntityShard {
     }
 
     pub(super) fn mailboxes(&self) -> Vec<Arc<EntityMailbox>> {
-        lock(&self.state).mailboxes.values().cloned().collect()
+        self.state.lock().mailboxes.values().cloned().collect()
     }
 
     fn has_async_turns(&self) -> bool {
@@ -207,7 +207,8 @@ impl EntityShard {
     }
 
     pub(super) fn idle_mailboxes(&self) -> Vec<(Instant, Arc<EntityMailbox>)> {
-        lock(&self.state)
+        self.state
+            .lock()
             .mailboxes
             .values()
             .filter_map(|mailbox| Some((mailbox.idle_since()?, mailbox.clone())))
@@ -215,27 +216,28 @@ impl EntityShard {
     }
 
     pub(super) fn awaited_by(&self, address: &Address) -> Vec<AwaitedCall> {
-        lock(&self.state)
+        self.state
+            .lock()
             .mailboxes
             .get(address)
-            .map(|mailbox| lock(&mailbox.awaited).clone())
+            .map(|mailbox| mailbox.awaited.lock().clone())
             .unwrap_or_default()
     }
 
     fn enter(&self, phase: ShardPhase) {
-        lock(&self.state).phase = phase;
+        self.state.lock().phase = phase;
         self.phase_changed.notify_waiters();
     }
 
     /// Takes no more requests, and redirects those that have not begun.
     fn close(&self) {
         self.enter(ShardPhase::Elsewhere(None));
-        lock(&self.state).mailboxes.values().for_each(|mailbox| mailbox.close());
+        self.state.lock().mailboxes.values().for_each(|mailbox| mailbox.close());
         drop(self.take_starting());
     }
 
     fn take_starting(&self) -> Vec<EntityInstance> {
-        std::mem::take(&mut lock(&self.state).starting)
+        std::mem::take(&mut self.state.lock().starting)
     }
 }
 
@@ -359,7 +361,7 @@ impl ShardTenure {
 impl Drop for ShardTenure {
     fn drop(&mut self) {
         self.shard.close();
-        lock(&self.shard.state).mailboxes.shrink_to_fit();
+        self.shard.state.lock().mailboxes.shrink_to_fit();
         self.shard.enter(ShardPhase::Unused);
     }
 }

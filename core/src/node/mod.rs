@@ -108,6 +108,7 @@ use consensus::Consensus;
 use futures_util::FutureExt as _;
 use lifecycle::life::Life;
 use links::Links;
+use parking_lot::Mutex;
 use peers::{health::Health, reluctance::Reluctance, time::PeerTimes, time_polls::NodeTime};
 use rondel_proto::{
     hello::Hello,
@@ -117,7 +118,7 @@ use std::{
     collections::BTreeMap,
     net::SocketAddr,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -304,7 +305,7 @@ impl Cluster {
     /// Returns the join token for the initial members, or `None` unless this node bootstrapped the cluster.
     #[must_use]
     pub fn join_token(&self) -> Option<String> {
-        self.0.founder_token.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.founder_token.lock().clone()
     }
 
     /// Subscribes to the node's lifecycle state.
@@ -598,7 +599,7 @@ impl Node {
 
     /// Stops accepting requests, finishes those in flight, syncs the store, and releases the data directory.
     async fn close(&self) {
-        for task in self.tasks.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
+        for task in self.tasks.lock().drain(..) {
             task.abort();
         }
         let drain = Duration::from_secs(2);

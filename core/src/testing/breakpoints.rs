@@ -10,10 +10,8 @@ use crate::{
     transaction::TransactionState,
 };
 use bytes::Bytes;
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use parking_lot::Mutex;
+use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
 
 /// The timeout of a request after its breakpoint.
@@ -48,12 +46,7 @@ impl Cluster {
     pub fn breakpoint(&self, stage: Stage, prefix: &str, interruption: Interruption) -> Breakpoint {
         let (state, receiver) = watch::channel(false);
         let stops = &TransactionState::of(self.shared()).breakpoints.0;
-        stops.lock().unwrap_or_else(PoisonError::into_inner).push(Stop {
-            stage,
-            prefix: prefix.into(),
-            interruption,
-            state,
-        });
+        stops.lock().push(Stop { stage, prefix: prefix.into(), interruption, state });
         Breakpoint(receiver)
     }
 }
@@ -72,7 +65,7 @@ pub(crate) struct Stop {
 
 impl Breakpoints {
     pub(crate) fn hit(&self, stage: Stage, key: &[u8]) -> Option<Stop> {
-        let mut stops = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stops = self.0.lock();
         let index = stops.iter().position(|stop| stop.stage == stage && key.starts_with(&stop.prefix))?;
         Some(stops.remove(index))
     }

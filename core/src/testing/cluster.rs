@@ -19,11 +19,12 @@ use crate::{
     ring::{Bits, Position},
     store::StoreError,
 };
+use parking_lot::Mutex;
 use rondel_proto::id::NodeId;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     thread,
     time::Duration,
 };
@@ -121,7 +122,7 @@ impl TestCluster {
     /// Numbers the nodes from `first`, so that one simulation can hold several clusters.
     #[must_use]
     pub fn numbered_from(self, first: u32) -> Self {
-        *lock(&self.0.members) = (first..first + self.0.shape.nodes).collect();
+        *self.0.members.lock() = (first..first + self.0.shape.nodes).collect();
         self
     }
 
@@ -140,7 +141,7 @@ impl TestCluster {
     /// Returns the numbers of the cluster's nodes.
     #[must_use]
     pub fn nodes(&self) -> Vec<u32> {
-        lock(&self.0.members).iter().copied().collect()
+        self.0.members.lock().iter().copied().collect()
     }
 
     /// Bootstraps the cluster: starts all nodes, and waits until they are ready and see each other as up.
@@ -162,7 +163,7 @@ impl TestCluster {
             }
             self.0.control.sleep(LOOK_EVERY).await;
         };
-        *lock(&self.0.token) = token;
+        *self.0.token.lock() = token;
 
         self.nodes().into_iter().skip(1).for_each(|node| self.start(node));
         while !self.unrest(&self.nodes()).is_empty() {
@@ -183,7 +184,7 @@ impl TestCluster {
         if !self.0.control.is_running(node) {
             return None;
         }
-        match lock(&self.0.started).get(&node) {
+        match self.0.started.lock().get(&node) {
             Some(Started::Here(cluster)) => Some(cluster.clone()),
             _ => None,
         }
@@ -267,7 +268,7 @@ impl TestCluster {
                 _ => None,
             };
         }
-        match lock(&self.0.started).get(&node) {
+        match self.0.started.lock().get(&node) {
             Some(Started::Refused(why)) => Some(why.clone()),
             _ => None,
         }
@@ -277,7 +278,7 @@ impl TestCluster {
     #[doc(alias = "lost range")]
     #[must_use]
     pub fn started_lacking(&self) -> BTreeSet<u32> {
-        lock(&self.0.lacking).clone()
+        self.0.lacking.lock().clone()
     }
 
     // Fault injection.
@@ -303,7 +304,7 @@ impl TestCluster {
             async move {
                 let Some(builder) = inner.upgrade().map(|inner| {
                     let config = inner.config(machine, node);
-                    let release = lock(&inner.releases).get(&node).unwrap_or(&inner.application).clone();
+                    let release = inner.releases.lock().get(&node).unwrap_or(&inner.application).clone();
                     let mut builder = Cluster::builder(env, config);
                     builder.audits_vnodes = true;
                     release(builder)
@@ -400,20 +401,20 @@ impl TestCluster {
     /// [`ChangeError`] if the cluster can't issue a join token now.
     pub async fn admit_namesake(&self, machine: u32, of: u32) -> Result<(), ChangeError> {
         self.issue_token().await?;
-        lock(&self.0.members).insert(machine);
+        self.0.members.lock().insert(machine);
         self.start_copy(machine, of);
         Ok(())
     }
 
     async fn issue_token(&self) -> Result<(), ChangeError> {
         let token = self.ready_member().operator().new_join_token().await?;
-        *lock(&self.0.token) = Some(token.parse().expect("a member gives a token that can be read"));
+        *self.0.token.lock() = Some(token.parse().expect("a member gives a token that can be read"));
         Ok(())
     }
 
     /// Starts a new node without a join token of its own, for one that finds its cluster by [discovery](Builder::discover).
     pub fn add(&self, node: u32) {
-        lock(&self.0.members).insert(node);
+        self.0.members.lock().insert(node);
         self.start(node);
     }
 
@@ -483,7 +484,7 @@ impl TestCluster {
 
     /// Kills a node that was removed or will not return, and stops counting it as a member.
     pub fn give_up(&self, node: u32) {
-        lock(&self.0.members).remove(&node);
+        self.0.members.lock().remove(&node);
         self.kill(node);
     }
 
@@ -494,7 +495,7 @@ impl TestCluster {
         while *state.borrow_and_update() != NodeState::Stopped {
             state.changed().await.expect("this test holds the node");
         }
-        lock(&self.0.members).remove(&node);
+        self.0.members.lock().remove(&node);
         self.kill(node);
     }
 
@@ -516,7 +517,7 @@ impl TestCluster {
 
     fn forget(&self, node: u32) {
         // Drop the handle outside the lock, since it is often the node's last.
-        let last = lock(&self.0.started).remove(&node);
+        let last = self.0.started.lock().remove(&node);
         drop(last);
     }
 
@@ -542,7 +543,7 @@ impl Inner {
         config.exchange_every = Duration::MAX;
         config.listen = (ip(machine), PORT).into();
         config.bulk_listen = (ip(machine), BULK_PORT).into();
-        let token = lock(&self.token).clone();
+        let token = self.token.lock().clone();
         config.origin = token.map_or_else(|| Origin::Found(self.founding()), Origin::Join);
         (self.configure)(node, &mut config);
         config
@@ -558,7 +559,7 @@ impl Inner {
         let started = match started {
             Ok(cluster) => {
                 if cluster.shared().durable.stats().gap_ppm > 0 {
-                    lock(&self.lacking).insert(node);
+                    self.lacking.lock().insert(node);
                 }
                 Started::Here(cluster)
             }
@@ -567,7 +568,7 @@ impl Inner {
                 Started::Refused(error.to_string())
             }
         };
-        let before = lock(&self.started).insert(node, started);
+        let before = self.started.lock().insert(node, started);
         drop(before);
     }
 }
@@ -576,7 +577,7 @@ impl Drop for Inner {
     fn drop(&mut self) {
         if thread::panicking() {
             // The destructors of an interrupted node may panic too, which would hide the first panic.
-            let handles = std::mem::take(&mut *lock(&self.started));
+            let handles = std::mem::take(&mut *self.started.lock());
             handles.into_values().for_each(std::mem::forget);
         }
     }
@@ -586,8 +587,4 @@ impl fmt::Debug for TestCluster {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.debug_struct("TestCluster").field("shape", &self.0.shape).finish_non_exhaustive()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

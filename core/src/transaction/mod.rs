@@ -64,11 +64,11 @@ use crate::{
         register::{Operation, Target},
     },
 };
+use parking_lot::Mutex;
 use rondel_proto::Wire;
 use std::{
     any::Any,
     fmt,
-    sync::Mutex,
     time::{Duration, Instant},
 };
 

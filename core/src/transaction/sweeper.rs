@@ -18,10 +18,11 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use parking_lot::MutexGuard;
 use rondel_proto::boxed;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -220,5 +221,5 @@ async fn is_left(shared: &Shared, row: &Leftover) -> bool {
 }
 
 fn status(shared: &Shared) -> MutexGuard<'_, TransactionStatus> {
-    super::TransactionState::of(shared).status.lock().unwrap_or_else(PoisonError::into_inner)
+    super::TransactionState::of(shared).status.lock()
 }

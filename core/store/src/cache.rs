@@ -4,16 +4,13 @@
 //! doorkeeper therefore admits a large row only on its second recent write, or its second recent read.
 
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
 use quick_cache::{
     Options, OptionsBuilder, Weighter,
     unsync::{Cache, DefaultLifecycle},
 };
 use rustc_hash::FxBuildHasher;
-use std::{
-    collections::VecDeque,
-    hash::BuildHasher,
-    sync::{Mutex, PoisonError, RwLock, RwLockWriteGuard},
-};
+use std::{collections::VecDeque, hash::BuildHasher};
 
 /// Memory per entry beyond its key and value: the cache's slots and two reference counts.
 const ENTRY_OVERHEAD_BYTES: u64 = 160;
@@ -78,7 +75,7 @@ impl RowCache {
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        self.shard_of(key).read().unwrap_or_else(PoisonError::into_inner).get(key).cloned()
+        self.shard_of(key).read().get(key).cloned()
     }
 
     /// Caches the result of a read.
@@ -90,19 +87,19 @@ impl RowCache {
     pub(super) fn replace(&self, key: &Bytes, value: Option<&Bytes>) {
         match value {
             Some(value) => self.offer(key.clone(), Some(value.clone()), Access::Write),
-            None => drop(locked(self.shard_of(key)).remove(key)),
+            None => drop(self.shard_of(key).write().remove(key)),
         }
     }
 
     /// Evicts all rows.
     pub(super) fn clear(&self) {
-        self.shards.iter().for_each(|each| *locked(each) = shard(&self.options));
+        self.shards.iter().for_each(|each| *each.write() = shard(&self.options));
     }
 
     /// Drops entries for absent rows, and shrinks oversized shards.
     pub(super) fn tidy_up(&self) {
         for each in &self.shards {
-            let mut each = locked(each);
+            let mut each = each.write();
             each.retain(|_, row| row.is_some());
             let slot_bytes = each.memory_used().total() as u64;
             if slot_bytes <= SLOT_BYTES_MIN.max(2 * each.weight()) {
@@ -119,7 +116,7 @@ impl RowCache {
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        let weight = |each: &RwLock<Shard>| each.read().unwrap_or_else(PoisonError::into_inner).weight();
+        let weight = |each: &RwLock<Shard>| each.read().weight();
         self.shards.iter().map(weight).sum()
     }
 
@@ -130,7 +127,7 @@ impl RowCache {
 
     /// Caches a row if it is admitted. Its previous version is evicted either way.
     fn offer(&self, key: Bytes, value: Option<Bytes>, access: Access) {
-        let mut shard = locked(self.shard_of(&key));
+        let mut shard = self.shard_of(&key).write();
         let is_small = value.as_ref().is_none_or(|value| value.len() <= SMALL_ROW_BYTES_MAX);
         if is_small || shard.peek(&key).is_some_and(Option::is_some) || self.admit_large(&key, access) {
             shard.insert(key, value);
@@ -142,7 +139,7 @@ impl RowCache {
     /// Returns whether the same access was refused recently, and otherwise remembers it.
     fn admit_large(&self, key: &[u8], access: Access) -> bool {
         let hash = FxBuildHasher.hash_one((key, access));
-        let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refused = self.refused.lock();
         if refused.contains(&hash) {
             return true;
         }
@@ -162,10 +159,6 @@ impl RowCache {
 
 fn shard(options: &Options) -> Shard {
     Cache::with_options(options.clone(), Weight, FxBuildHasher, DefaultLifecycle::default())
-}
-
-fn locked(shard: &RwLock<Shard>) -> RwLockWriteGuard<'_, Shard> {
-    shard.write().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -237,7 +230,7 @@ mod tests {
     fn rows_that_were_removed_leave_nothing_behind() {
         let cache = RowCache::new(64 << 20);
         let slot_bytes =
-            || cache.shards.iter().map(|shard| locked(shard).memory_used().total()).sum::<usize>() as u64;
+            || cache.shards.iter().map(|shard| shard.write().memory_used().total()).sum::<usize>() as u64;
         let value = Bytes::from(vec![0; 100]);
         for n in 0..100_000 {
             cache.replace(&key(n), Some(&value));

@@ -8,13 +8,11 @@
 //! then prove that together they have all of it.
 
 use super::{RowKey, TableId, files::FILES_MAX};
+use parking_lot::RwLock;
 use rondel_proto::id::Position;
 use std::{
     ops::Range,
-    sync::{
-        PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
 /// The metadata entry with a file's bitmap of lost ranges. Absent or 0 if it has none.
@@ -115,7 +113,7 @@ impl Gaps {
         if !self.any.load(Relaxed) {
             return false;
         }
-        let files = self.read();
+        let files = self.files.read();
         let (file, part) = place(position, files.len());
         files.get(file).is_some_and(|gaps| gaps.loss.parts >> part & 1 == 1)
     }
@@ -130,7 +128,7 @@ impl Gaps {
         if !self.any.load(Relaxed) {
             return Vec::new();
         }
-        let files = self.read();
+        let files = self.files.read();
         let parts = |(file, gaps): (usize, &FileGaps)| {
             let bits = gaps.loss.parts;
             let losses = gaps.losses;
@@ -144,19 +142,19 @@ impl Gaps {
 
     /// Returns the number of data files.
     pub(super) fn files(&self) -> usize {
-        self.read().len()
+        self.files.read().len()
     }
 
     /// Returns the lost share of the ring, in parts per million.
     pub(super) fn share_ppm(&self) -> u64 {
-        let files = self.read();
+        let files = self.files.read();
         let parts: u64 = files.iter().map(|gaps| u64::from(gaps.loss.parts.count_ones())).sum();
         parts * 1_000_000 / ((files.len().max(1) as u64) << PART_BITS)
     }
 
     /// Marks a file's whole range as lost.
     pub(super) fn lose(&self, file: usize) {
-        let mut files = self.write();
+        let mut files = self.files.write();
         if let Some(gaps) = files.get_mut(file) {
             *gaps = FileGaps { loss: FileLoss::ALL, losses: gaps.losses + 1 };
         }
@@ -165,7 +163,7 @@ impl Gaps {
 
     /// Records the loss of a file's replacement. Call this before the replacement becomes readable.
     pub(super) fn replace(&self, file: usize, mut loss: FileLoss) {
-        let mut files = self.write();
+        let mut files = self.files.write();
         if let Some(gaps) = files.get_mut(file) {
             // A call of `lose` may not have reached the file yet.
             loss.parts |= gaps.loss.unsalvaged();
@@ -178,7 +176,7 @@ impl Gaps {
     /// Returns the lost key ranges of a table between two positions, in order.
     pub(super) fn lost_keys(&self, table: TableId, first: Position, last: Position) -> Vec<Range<RowKey>> {
         let mut lost = Vec::new();
-        let files = self.read();
+        let files = self.files.read();
         for file in place(first, files.len()).0..=place(last, files.len()).0 {
             let loss = &files[file].loss;
             let parts = (0..1 << PART_BITS).filter(|part| loss.parts >> part & 1 == 1);
@@ -196,7 +194,7 @@ impl Gaps {
 
     /// Returns the file's loss with the `filled` ranges cleared, or `None` if that changes nothing.
     pub(super) fn without(&self, file: usize, filled: &[Gap]) -> Option<FileLoss> {
-        let files = self.read();
+        let files = self.files.read();
         let gaps = files.get(file)?;
         let of_file = filled.iter().filter(|gap| gap.file == file && gap.losses == gaps.losses);
         let left = of_file.fold(gaps.loss.parts, |bits, gap| bits & !(1 << gap.part));
@@ -209,19 +207,11 @@ impl Gaps {
 
     /// Sets a file's loss, after it has been made durable.
     pub(super) fn set(&self, file: usize, loss: FileLoss) {
-        let mut files = self.write();
+        let mut files = self.files.write();
         if let Some(gaps) = files.get_mut(file) {
             gaps.loss = loss;
         }
         self.any.store(is_any(&files), Relaxed);
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, Vec<FileGaps>> {
-        self.files.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, Vec<FileGaps>> {
-        self.files.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -43,6 +43,7 @@ use super::{
 use bytes::Bytes;
 use collector::Collector;
 use full_merge::{FullMerges, Initiator};
+use parking_lot::Mutex;
 use queue::Queue;
 use rondel_env::{BoxFuture, Env, TaskHandle};
 use rondel_proto::{boxed, id::Position};
@@ -51,7 +52,7 @@ use std::{
     ops::Range,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -281,21 +282,9 @@ impl Log {
 
     /// Requests an immediate commit of all queued batches, including lazy ones.
     fn hurry(&self) {
-        if self.queue().hurry() {
+        if self.queue.lock().hurry() {
             self.write.notify_one();
         }
-    }
-
-    fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn layouts(&self) -> MutexGuard<'_, Vec<Layout>> {
-        self.layouts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn segments(&self) -> MutexGuard<'_, Segments> {
-        self.segments.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -308,7 +297,7 @@ impl Log {
                 return;
             }
             let new = {
-                let mut segments = self.segments();
+                let mut segments = self.segments.lock();
                 segments.wants_spare().then(|| segments.reserve())
             };
             if let Some(new) = new {
@@ -316,7 +305,7 @@ impl Log {
                 match self.serving.block(move || new.make().map_err(io_error)).await {
                     Ok(file) => {
                         self.serving.counts.written_bytes.fetch_add(filled_bytes, Relaxed);
-                        self.segments().give_back(vec![file]);
+                        self.segments.lock().give_back(vec![file]);
                     }
                     // The log creates a file on demand, and any disk fault surfaces there.
                     Err(error) => tracing::warn!(%error, "can't prepare a file for the log"),
@@ -339,7 +328,7 @@ impl LogStore {
         let may_leave_garbage = has_rows || batch.iter().any(|write| write.value.is_none());
         let replaced = log.serving.findings.replaced_by(&batch);
         let lsn = log.serving.view.apply(batch, counts, |lsn, changes| {
-            look = queue(&mut log.queue(), log.batch(lsn, changes));
+            look = queue(&mut log.queue.lock(), log.batch(lsn, changes));
         })?;
         log.serving.findings.forget(&replaced);
         log.serving.space.took(bytes);
@@ -572,7 +561,7 @@ impl Store for LogStore {
 
     fn fill(&self, gaps: Vec<Gap>) -> BoxFuture<Result<(), StoreError>> {
         let (noted, answer) = oneshot::channel();
-        self.log.filled.lock().unwrap_or_else(PoisonError::into_inner).push(Filled { gaps, noted });
+        self.log.filled.lock().push(Filled { gaps, noted });
         self.log.flush.notify_one();
         // A closing store drops the sender without replying.
         Box::pin(async move { answer.await.unwrap_or(Err(StoreError::Closed)) })
@@ -581,7 +570,7 @@ impl Store for LogStore {
     fn lose_all(&self) -> BoxFuture<Result<(), StoreError>> {
         let (noted, answer) = oneshot::channel();
         (0..self.log.gaps.files()).for_each(|file| self.log.gaps.lose(file));
-        self.log.losers.lock().unwrap_or_else(PoisonError::into_inner).push(noted);
+        self.log.losers.lock().push(noted);
         self.log.flush.notify_one();
         Box::pin(async move { answer.await.unwrap_or(Err(StoreError::Closed)) })
     }
@@ -608,7 +597,7 @@ impl Store for LogStore {
     }
 
     fn set_aside(&self) -> Vec<PathBuf> {
-        let mut paths = self.log.aside.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut paths = self.log.aside.lock().clone();
         // An operator may have removed the files since.
         let disk = self.log.serving.env.disk();
         paths.retain(|path| {
@@ -619,7 +608,7 @@ impl Store for LogStore {
 
     fn stats(&self) -> StoreStats {
         // Release the segments lock before calling the collector, which takes its own lock first.
-        let kept_bytes = self.log.segments().kept().values().map(|kept| kept.bytes).sum();
+        let kept_bytes = self.log.segments.lock().kept().values().map(|kept| kept.bytes).sum();
         StoreStats {
             log_bytes: self.log.log_bytes(),
             kept_bytes,

@@ -10,16 +10,14 @@ use super::{
     row::Share,
 };
 use bytes::Bytes;
+use parking_lot::{RwLock, RwLockReadGuard};
 use rondel_env::BoxFuture;
 use rondel_proto::id::Position;
 use std::{
     collections::BTreeMap,
     future::ready,
     ops::Bound,
-    sync::{
-        PoisonError, RwLock, RwLockReadGuard,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
 };
 use tokio::sync::watch;
 
@@ -32,6 +30,9 @@ pub struct MemoryStore {
     /// The whole ring is a lost range.
     is_lost: AtomicBool,
 }
+
+// The released API is unwind safe, which the locks of `parking_lot` are not.
+impl std::panic::RefUnwindSafe for MemoryStore {}
 
 #[derive(Debug, Default)]
 struct MemoryState {
@@ -56,7 +57,7 @@ impl MemoryStore {
     }
 
     fn read_state(&self) -> Result<RwLockReadGuard<'_, MemoryState>, StoreError> {
-        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.read();
         if state.closed { Err(StoreError::Closed) } else { Ok(state) }
     }
 
@@ -106,7 +107,7 @@ impl MemoryState {
 
 impl Store for MemoryStore {
     fn apply(&self, batch: Vec<Write>) -> Result<Lsn, StoreError> {
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.write();
         if state.closed {
             return Err(StoreError::Closed);
         }
@@ -192,7 +193,7 @@ impl Store for MemoryStore {
     }
 
     fn stats(&self) -> StoreStats {
-        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.read();
         StoreStats {
             cache_bytes: state.bytes,
             commits: state.batches,
@@ -203,7 +204,7 @@ impl Store for MemoryStore {
     }
 
     fn close(&self) -> BoxFuture<Result<(), StoreError>> {
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.write();
         *state = MemoryState { closed: true, ..MemoryState::default() };
         Box::pin(ready(Ok(())))
     }

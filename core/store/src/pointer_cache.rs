@@ -5,7 +5,7 @@
 //! of that key is left, since that record would pass the check.
 
 use super::stored::Place;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 use twox_hash::xxhash3_64;
 
 /// Number of independently locked shards.
@@ -59,14 +59,14 @@ impl PointerCache {
 
     /// Returns the allocated memory, in bytes.
     pub(super) fn bytes(&self) -> u64 {
-        let sets = self.shards.iter().map(|shard| shard.lock().unwrap_or_else(PoisonError::into_inner).len());
+        let sets = self.shards.iter().map(|shard| shard.lock().len());
         (sets.sum::<usize>() * size_of::<Set>()) as u64
     }
 
     /// Removes all entries, and releases their memory.
     pub(super) fn clear(&self) {
         for shard in &self.shards {
-            *shard.lock().unwrap_or_else(PoisonError::into_inner) = Vec::new();
+            *shard.lock() = Vec::new();
         }
     }
 
@@ -74,7 +74,7 @@ impl PointerCache {
     fn locate(&self, key: &[u8]) -> (MutexGuard<'_, Vec<Set>>, usize, u64) {
         let hash = xxhash3_64::Hasher::oneshot(key);
         let (index, tag) = ((hash >> 32) as usize, (hash % (1 << TAG_BITS)).max(1));
-        let shard = self.shards[index % SHARDS].lock().unwrap_or_else(PoisonError::into_inner);
+        let shard = self.shards[index % SHARDS].lock();
         (shard, index / SHARDS % self.sets_per_shard.max(1), tag)
     }
 }

@@ -3,10 +3,11 @@
 //! Readers are started on demand, up to the limit, and exit when the queue is empty.
 
 use super::{StoreError, view::View};
+use parking_lot::Mutex;
 use rondel_env::Env;
 use std::{
     collections::{BTreeSet, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 use tokio::sync::{Notify, oneshot};
 
@@ -69,7 +70,7 @@ impl Readers {
     }
 
     fn submit(self: &Arc<Self>, job: Job) -> Result<(), StoreError> {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         if queue.closed {
             return Err(StoreError::Closed);
         }
@@ -88,14 +89,14 @@ impl Readers {
             // If the work is lost, its jobs are dropped and their callers get an error.
             let _ = self.env.block(move || jobs.into_iter().for_each(|job| job(&view))).await;
 
-            self.lock().running_turns.remove(&turn);
+            self.queue.lock().running_turns.remove(&turn);
             self.progress.notify_waiters();
         }
     }
 
     /// Takes the next jobs, with the number of their turn. If there are none, deregisters the reader and returns `None`.
     fn turn(&self) -> Option<(u64, Vec<Job>)> {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         if queue.jobs.is_empty() {
             queue.readers -= 1;
             if queue.readers == 0 {
@@ -115,14 +116,14 @@ impl Readers {
     /// Waits until one of the oldest running turns finishes. Newer turns prove nothing, because caches may serve them.
     pub(super) async fn progress(self: Arc<Self>) {
         let count = STALLED_READERS_MIN.min(self.readers_max);
-        let oldest: BTreeSet<u64> = self.lock().running_turns.iter().copied().take(count).collect();
+        let oldest: BTreeSet<u64> = self.queue.lock().running_turns.iter().copied().take(count).collect();
         if oldest.len() < count {
             return;
         }
 
         loop {
             let finished = self.progress.notified();
-            if !oldest.is_subset(&self.lock().running_turns) {
+            if !oldest.is_subset(&self.queue.lock().running_turns) {
                 return;
             }
             finished.await;
@@ -131,17 +132,13 @@ impl Readers {
 
     /// Refuses new jobs, and waits for the accepted ones.
     pub(super) async fn close(&self) {
-        self.lock().closed = true;
+        self.queue.lock().closed = true;
         loop {
             let idle = self.idle.notified();
-            if self.lock().readers == 0 {
+            if self.queue.lock().readers == 0 {
                 return;
             }
             idle.await;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

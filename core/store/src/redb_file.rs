@@ -4,13 +4,14 @@ use super::{
     StoreError,
     reading::{is_of_place, reading},
 };
+use parking_lot::Mutex;
 use redb::StorageBackend;
 use rondel_env::File;
 use std::{
     collections::BTreeMap,
     io,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
@@ -119,7 +120,7 @@ impl RedbFile {
 
     /// Writes back dirty pages, one data file at a time.
     fn write_back(&self) -> io::Result<()> {
-        let _turn = self.0.writing.0.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.0.writing.0.turn.lock();
         self.taken(|file| file.write_back())
     }
 
@@ -209,10 +210,6 @@ impl Untouched {
         }
         Ok(piece)
     }
-
-    fn changes(&self) -> MutexGuard<'_, Changes> {
-        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// Splits an access into blocks, yielding each block's number, the offset in it and the length.
@@ -234,11 +231,11 @@ fn as_len(bytes: u64) -> io::Result<usize> {
 
 impl StorageBackend for Untouched {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.changes().len)
+        Ok(self.changes.lock().len)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let changes = self.changes();
+        let changes = self.changes.lock();
         if offset + out.len() as u64 > changes.len {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -255,7 +252,7 @@ impl StorageBackend for Untouched {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        let mut changes = self.changes();
+        let mut changes = self.changes.lock();
         if len < changes.len {
             // Zero the truncated range, in case the file grows again.
             for number in len / PIECE_BYTES..changes.len.div_ceil(PIECE_BYTES) {
@@ -274,7 +271,7 @@ impl StorageBackend for Untouched {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let mut changes = self.changes();
+        let mut changes = self.changes.lock();
         let mut done = 0;
         for (number, begin, step) in pieces(offset, data.len()) {
             let mut piece = self.piece(&changes, number)?;

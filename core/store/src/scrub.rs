@@ -25,13 +25,14 @@ use super::{
 use bytes::Bytes;
 use checkpoint::Checkpoint;
 use futures_util::future::join;
+use parking_lot::Mutex;
 use rondel_env::give_way;
 pub(super) use segments::VerifiedSegments;
 use std::{
     collections::BTreeSet,
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -94,20 +95,20 @@ impl DistinctRows {
 impl Findings {
     /// Records a corrupt row found outside the scrubber.
     pub(super) fn note(&self, at: RowKey) {
-        if !self.lock().waiting.contains(&at) {
+        if !self.known.lock().waiting.contains(&at) {
             self.add(Some(at).filter(|_| !self.are_many()));
         }
     }
 
     /// Returns whether the repair queue is full.
     fn are_many(&self) -> bool {
-        self.lock().waiting.len() >= WAITING_MAX
+        self.known.lock().waiting.len() >= WAITING_MAX
     }
 
     /// Returns the number of unrepaired corrupt rows.
     pub(super) fn damaged(&self) -> u64 {
         // Either count can be too high: a row may be reported many times, and may be repaired without a write.
-        let known = self.lock();
+        let known = self.known.lock();
         known.damaged.min(known.current.count() + known.previous.count())
     }
 
@@ -117,7 +118,7 @@ impl Findings {
             return Vec::new();
         }
 
-        let known = self.lock();
+        let known = self.known.lock();
         batch
             .iter()
             .filter(|write| known.current.keys.contains(&write.at) || known.previous.keys.contains(&write.at))
@@ -129,7 +130,7 @@ impl Findings {
     /// Stops counting `rows`. They stay queued, since a repair also reconciles their index entries.
     pub(super) fn forget(&self, rows: &[RowKey]) {
         for at in rows {
-            let mut known = self.lock();
+            let mut known = self.known.lock();
             known.current.keys.remove(at);
             known.previous.keys.remove(at);
         }
@@ -137,19 +138,19 @@ impl Findings {
 
     /// Takes the rows found since the last call.
     pub(super) fn take(&self) -> Vec<RowKey> {
-        std::mem::take(&mut self.lock().waiting)
+        std::mem::take(&mut self.known.lock().waiting)
     }
 
     /// Records that one row has been repaired.
     pub(super) fn repaired(&self) {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         known.repaired += 1;
         known.damaged = known.damaged.saturating_sub(1);
     }
 
     /// Records a finding, and returns the count for this pass. A finding without a key is counted but not queued.
     fn add(&self, at: Option<RowKey>) -> u64 {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         self.is_any.store(true, Relaxed);
         match &at {
             Some(at) if known.current.keys.len() < TRACKED_MAX => {
@@ -167,16 +168,12 @@ impl Findings {
 
     /// Resets the count to this pass's findings, since older ones may have been repaired.
     fn round_ends(&self) {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         known.damaged = known.in_round.saturating_sub(known.repaired);
         (known.in_round, known.repaired) = (0, 0);
 
         known.previous = std::mem::take(&mut known.current);
         self.is_any.store(known.previous.count() > 0, Relaxed);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, KnownDamage> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -16,13 +16,14 @@ use super::{
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use rondel_env::{BoxFuture, Env, WorkLost};
 use std::{
     fmt,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     path::Path,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     thread,
@@ -309,7 +310,7 @@ impl Serving {
     /// Reports corruption to the flush task, if this store can replace files.
     pub(super) fn report(&self, error: &StoreError, is_needed: bool) {
         let Some(damage) = &self.damage else { return };
-        let mut damage = damage.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut damage = damage.lock();
         let is_needed = is_needed || damage.as_ref().is_some_and(|before| before.is_needed);
         *damage = Some(Damage { error: error.clone(), is_needed });
         drop(damage);
@@ -318,7 +319,7 @@ impl Serving {
 
     /// Takes the corruption reported since the last call.
     pub(super) fn take_damage(&self) -> Option<Damage> {
-        self.damage.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.damage.as_ref()?.lock().take()
     }
 
     /// Requests a recount of the leaf hashes, in case the persisted ones are corrupt.

@@ -40,6 +40,7 @@ use layout::ROWS_MARK;
 use live_values::LiveValues;
 use manifest::CurrentRuns;
 pub(super) use pages::{Pages, search_flipped_bit};
+use parking_lot::Mutex;
 use redb::{
     Database, Durability, ReadableDatabase as _, ReadableTable as _, ReadableTableMetadata as _,
     TableDefinition,
@@ -54,7 +55,7 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicI64, Ordering::Relaxed},
     },
 };
@@ -163,8 +164,8 @@ impl Tables {
             }
 
             let load_sums = if has_runs { KeptSums::load_journal } else { KeptSums::load };
-            *tables.live_values() = guarded(|| LiveValues::load(&tables.database))?;
-            *lock(&tables.sums) = guarded(|| load_sums(&tables.database))?;
+            *tables.live_values.lock() = guarded(|| LiveValues::load(&tables.database))?;
+            *tables.sums.lock() = guarded(|| load_sums(&tables.database))?;
             tables.families = setup.families.clone();
             let is_empty = match tables.runs() {
                 // A program without the key prefixes may have removed all rows, and left their totals.
@@ -201,7 +202,7 @@ impl Tables {
                 return Err(redb::Error::Corrupted("it is empty".to_owned()));
             }
             let tables = Self::of(redb::Builder::new().create_with_backend(file)?, None)?;
-            *tables.live_values() = LiveValues::load(&tables.database)?;
+            *tables.live_values.lock() = LiveValues::load(&tables.database)?;
             Ok(tables)
         })
     }
@@ -301,13 +302,9 @@ impl Tables {
         })
     }
 
-    fn live_values(&self) -> MutexGuard<'_, LiveValues> {
-        lock(&self.live_values)
-    }
-
     /// Adds this file's bytes of live values, by log segment, to `to`.
     pub(super) fn add_live_values(&self, to: &mut BTreeMap<u64, u64>) {
-        for (segment, bytes) in self.live_values().iter() {
+        for (segment, bytes) in self.live_values.lock().iter() {
             *to.entry(*segment).or_default() += bytes;
         }
     }
@@ -574,10 +571,6 @@ impl Transaction {
         !self.families.is_empty() && self.knows_totals.load(Relaxed)
     }
 
-    fn live_values(&self) -> MutexGuard<'_, LiveValues> {
-        lock(&self.live_values)
-    }
-
     /// Records that the file contains all batches up to `applied`, and persists the matching Bloom filter.
     pub(super) fn mark_applied(&self, applied: u128) -> Result<(), StoreError> {
         self.mark(APPLIED_MARK, applied)?;
@@ -607,20 +600,16 @@ impl Transaction {
     /// Commits the changes, durably unless this is a partial commit. Blocks.
     pub(super) fn commit(self) -> Result<(), StoreError> {
         self.flaw.noted(guarded(|| match self.is_part {
-            false => self.live_values().keep(&self.redb),
-            true => self.live_values().keep_of_part(&self.redb),
+            false => self.live_values.lock().keep(&self.redb),
+            true => self.live_values.lock().keep_of_part(&self.redb),
         }))?;
-        self.flaw.noted(guarded(|| lock(&self.sums).keep(&self.redb)))?;
+        self.flaw.noted(guarded(|| self.sums.lock().keep(&self.redb)))?;
         if self.layout == Layout::Runs && self.counts_totals() {
             self.mark_totals()?;
         }
         let Self { redb, flaw, .. } = self;
         flaw.noted(guarded(|| Ok(redb.into_inner().commit()?)))
     }
-}
-
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -62,6 +62,7 @@ const FOLDED_ROWS: usize = 64;
 
 /// The readable state of a store.
 pub(super) struct View {
+    /// The lock of `std`, because it is poisoned by a panic: a half-applied change must not be read or flushed.
     state: RwLock<ViewState>,
     cache: RowCache,
     /// Value pointers of the data files. They are current for every key that no memtable has.

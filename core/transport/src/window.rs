@@ -1,7 +1,7 @@
 //! Flow control for cross-cluster replication: limits a node's row requests in flight on one link to as many as are
 //! answered in time. On a slow network a few concurrent requests complete, whereas many would all time out.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 const FIRST: u32 = 4;
@@ -12,6 +12,9 @@ pub struct Window {
     state: Mutex<State>,
     has_room: Notify,
 }
+
+// The released API is unwind safe, which the locks of `parking_lot` are not.
+impl std::panic::RefUnwindSafe for Window {}
 
 struct State {
     size: u32,
@@ -41,21 +44,17 @@ impl Window {
     }
 
     fn try_enter(&self) -> Option<Turn<'_>> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let has_room = state.under_way < state.size;
         state.under_way += u32::from(has_room);
         has_room.then(|| Turn(self))
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Turn<'_> {
     /// Records a timely reply. A full window of them grows the window by one.
     pub fn was_in_time(self) {
-        let mut state = self.0.state();
+        let mut state = self.0.state.lock();
         state.in_time += 1;
         if state.in_time >= state.size && state.size < MOST {
             (state.size, state.in_time) = (state.size + 1, 0);
@@ -66,14 +65,14 @@ impl Turn<'_> {
 
     /// Records a timeout, which halves the window.
     pub fn was_late(self) {
-        let mut state = self.0.state();
+        let mut state = self.0.state.lock();
         (state.size, state.in_time) = ((state.size / 2).max(1), 0);
     }
 }
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        self.0.state().under_way -= 1;
+        self.0.state.lock().under_way -= 1;
         self.0.has_room.notify_one();
     }
 }

@@ -14,13 +14,14 @@ pub(crate) use pointers::SetPointer;
 pub(crate) use pointers::{POINTER_LINGER, PointerRow};
 pub(crate) use publisher::{AGING, ShardAddress, ShardRow};
 
-use crate::{REQUESTS_AT_ONCE, STREAM_SHARDS, Table, TableError, TableStore, item_row::ItemRow, keys, lock};
+use crate::{REQUESTS_AT_ONCE, STREAM_SHARDS, Table, TableError, TableStore, item_row::ItemRow, keys};
 use bytes::Bytes;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use rondel_core::proto::boxed;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::sync::Semaphore;
@@ -66,7 +67,7 @@ impl TableStore {
     pub(crate) fn note_write(&self, table: &Table, key: &[u8]) {
         self.hint(key);
         if table.stream().is_some() {
-            let mut writes = lock(&self.0.outbox.own_writes[usize::from(keys::shard_of(key))]);
+            let mut writes = self.0.outbox.own_writes[usize::from(keys::shard_of(key))].lock();
             writes.truncate(OWN_WRITES_MAX - 1);
             writes.push_front(OwnWrite { at: self.env().now(), key: Bytes::copy_from_slice(key) });
         }
@@ -75,7 +76,7 @@ impl TableStore {
     /// Publishes this node's recent writes to a shard, since tests of applications read a stream right after a write.
     pub(crate) async fn publish_own_writes(&self, address: ShardAddress) {
         let mut recent = BTreeSet::new();
-        lock(&self.0.outbox.own_writes[usize::from(address.shard % STREAM_SHARDS)]).retain(|write| {
+        self.0.outbox.own_writes[usize::from(address.shard % STREAM_SHARDS)].lock().retain(|write| {
             let is_of_table = keys::leading_number(&write.key) == address.table;
             if is_of_table && self.env().now() < write.at + OWN_WRITE_AGE_MAX {
                 recent.insert(write.key.clone());

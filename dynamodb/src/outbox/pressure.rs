@@ -1,10 +1,10 @@
 //! Backpressure: a table's writers wait while its couriers are behind, and no other table's do.
 
 use super::courier::Destination;
-use crate::{TableError, TableStore, lock};
+use crate::{TableError, TableStore};
+use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
-    sync::Mutex,
     time::{Duration, Instant},
 };
 
@@ -22,7 +22,7 @@ pub(super) struct Backlogs(Mutex<BTreeMap<Destination, (Instant, u32)>>);
 
 impl Backlogs {
     pub(super) fn report(&self, destination: Destination, items: u32, now: Instant) {
-        let mut backlogs = lock(&self.0);
+        let mut backlogs = self.0.lock();
         backlogs.retain(|known, (at, _)| *known != destination && now < *at + REPORT_AGE_MAX);
         if items > 0 {
             backlogs.insert(destination, (now, items));
@@ -33,7 +33,7 @@ impl Backlogs {
 impl TableStore {
     /// Returns how long a write of the item with this key must wait.
     pub(crate) fn write_delay(&self, key: &[u8]) -> Result<Duration, TableError> {
-        let reported = lock(&self.0.outbox.backlogs.0).get(&Destination::of(key)).copied();
+        let reported = self.0.outbox.backlogs.0.lock().get(&Destination::of(key)).copied();
         let Some((_, items)) = reported.filter(|(at, _)| self.env().now() < *at + REPORT_AGE_MAX) else {
             return Ok(Duration::ZERO);
         };

@@ -23,6 +23,7 @@ use crate::{
 use blake3::Hash;
 use bytes::Bytes;
 use error::PreCommitError;
+use parking_lot::Mutex;
 use rondel_access::Principal;
 use rondel_core::{env::BoxFuture, vnode::BoxError};
 use rondel_kv::{
@@ -36,7 +37,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     str::FromStr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 use tokio::sync::Semaphore;
@@ -428,7 +429,7 @@ impl HookRunner {
         object: ObjectJson<'_>,
     ) -> Result<Value, HookError> {
         let name = name.parse::<ScriptName>().map_err(HookError::InvalidName)?;
-        let cached = self.cached().get(name.hash.as_bytes()).cloned();
+        let cached = self.cache.lock().get(name.hash.as_bytes()).cloned();
         let function = match cached {
             Some(function) => function,
             None => self.fetch(&name, client).await?,
@@ -451,16 +452,12 @@ impl HookRunner {
             found.into_iter().flat_map(|found| found.siblings).map(|sibling| sibling.content.value);
         let code = codes.find(|code| code.len() <= CODE_BYTES_MAX && blake3::hash(code) == name.hash);
         let code = code.ok_or(HookError::ScriptMissing)?;
-        let (function, mut cached) = (Arc::new(Function { code, arg: "null".into() }), self.cached());
+        let (function, mut cached) = (Arc::new(Function { code, arg: "null".into() }), self.cache.lock());
         if cached.len() >= CACHED_MAX {
             cached.pop_first();
         }
         cached.insert(*name.hash.as_bytes(), function.clone());
         Ok(function)
-    }
-
-    fn cached(&self) -> MutexGuard<'_, BTreeMap<[u8; 32], Arc<Function>>> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

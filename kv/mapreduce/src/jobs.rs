@@ -1,13 +1,14 @@
 //! The jobs that a node coordinates: their admission, their progress, and stopping them.
 
 use crate::{Job, JobError, Requester, json::shown, metrics::Metrics};
+use parking_lot::Mutex;
 use rondel_core::env::Env;
 use rondel_search::scheduler::ClientId;
 use std::{
     fmt,
     str::FromStr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -134,7 +135,7 @@ impl Jobs {
             keys: entry.progress.keys.load(Relaxed),
             elapsed: self.env.now().saturating_duration_since(entry.arrived),
         };
-        self.lock().iter().map(status).collect()
+        self.entries.lock().iter().map(status).collect()
     }
 
     pub(crate) fn status(&self, id: JobId) -> Option<JobStatus> {
@@ -143,7 +144,8 @@ impl Jobs {
 
     /// Stops a job, whose client gets [`JobError::Stopped`]. Returns whether this node has it.
     pub fn stop(&self, id: JobId) -> bool {
-        self.lock()
+        self.entries
+            .lock()
             .iter()
             .find(|entry| entry.id == id)
             .map(|entry| entry.state.send_replace(State::Stopped))
@@ -152,7 +154,7 @@ impl Jobs {
 
     /// Queues a job.
     pub(crate) fn enter(&self, job: &Job, requester: &dyn Requester) -> Result<Ticket, JobError> {
-        let (client, mut entries) = (requester.client(), self.lock());
+        let (client, mut entries) = (requester.client(), self.entries.lock());
         let waiting = || entries.iter().filter(|entry| entry.is_waiting());
         if waiting().count() >= WAITING_MAX
             || waiting().filter(|it| it.client == client).count() >= WAITING_MAX / 2
@@ -190,10 +192,6 @@ impl Jobs {
         }
         self.metrics.jobs_running.set(running().count() as f64);
         self.metrics.jobs_waiting.set((entries.len() - running().count()) as f64);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Entry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -235,7 +233,7 @@ impl Drop for Ticket {
         if !self.is_counted {
             self.jobs.metrics.jobs_cancelled.increment(1);
         }
-        let mut entries = self.jobs.lock();
+        let mut entries = self.jobs.entries.lock();
         entries.retain(|entry| entry.id != self.id);
         self.jobs.admit(&entries);
     }

@@ -4,12 +4,10 @@
 //! permissions are checked again before any output, which makes a revocation end the job.
 
 use crate::{JobError, Requester};
+use parking_lot::Mutex;
 use rondel_access::Permission;
 use rondel_kv::Bucket;
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 pub(crate) struct UsedPermissions {
     requester: Arc<dyn Requester>,
@@ -27,7 +25,7 @@ impl UsedPermissions {
     pub(crate) fn require(&self, needs: &[Permission], bucket: &Bucket) -> Result<(), JobError> {
         self.requester.may(needs, bucket)?;
 
-        let mut by_prefix = self.by_prefix.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_prefix = self.by_prefix.lock();
         let (_, used) = by_prefix.entry(bucket.prefix()).or_insert_with(|| (bucket.clone(), Vec::new()));
         used.retain(|permission| !needs.contains(permission));
         used.extend(needs);
@@ -40,7 +38,7 @@ impl UsedPermissions {
 
     /// Checks that the client still has every recorded permission.
     pub(crate) fn recheck(&self) -> Result<(), JobError> {
-        let by_prefix = self.by_prefix.lock().unwrap_or_else(PoisonError::into_inner);
+        let by_prefix = self.by_prefix.lock();
         Ok(by_prefix.values().try_for_each(|(bucket, used)| self.requester.may(used, bucket))?)
     }
 }

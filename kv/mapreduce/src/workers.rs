@@ -6,12 +6,13 @@
 use crate::{HookError, HookFailure, HookGuard, JobId, metrics::Metrics};
 use futures_util::future::BoxFuture;
 use metrics::Recorder;
+use parking_lot::Mutex;
 use rondel_core::env::Env;
 use rondel_script::{Function, Request, Response};
 use rondel_search::scheduler::{ClientId, Shares};
 use std::{
     fmt, io,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
+    sync::{Arc, OnceLock, Weak},
     time::{Duration, Instant},
 };
 use tokio::sync::Semaphore;
@@ -130,10 +131,6 @@ struct Idle {
     is_swept: bool,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Pool {
     fn new(limits: Limits, workers_per_tenant: usize) -> Self {
         Self { permits: Shares::new(limits.workers, workers_per_tenant), limits, idle: Mutex::default() }
@@ -141,7 +138,7 @@ impl Pool {
 
     /// Takes an idle worker, and says whether it has the function loaded. The caller holds a permit.
     fn take(&self, scope: Scope) -> Option<(Box<dyn Worker>, bool)> {
-        let workers = &mut lock(&self.idle).workers;
+        let workers = &mut self.idle.lock().workers;
         let loaded = workers.iter().rposition(|(_, loaded, _)| *loaded == scope);
         // Hooks alternate with every write, so each gets its own worker while there is room.
         let has_room =
@@ -186,7 +183,7 @@ impl Scripts {
     /// Returns the latest failure of a hook or of a worker's start, if it is recent.
     #[must_use]
     pub fn trouble(&self) -> Option<String> {
-        let trouble = lock(&self.0.trouble).clone();
+        let trouble = self.0.trouble.lock().clone();
         trouble.filter(|(at, _)| self.0.env.now() < *at + TROUBLE_SHOWN_FOR).map(|(_, what)| what)
     }
 
@@ -194,19 +191,19 @@ impl Scripts {
         if self.trouble().is_none() {
             tracing::warn!(what, "a script has failed");
         }
-        *lock(&self.0.trouble) = Some((self.0.env.now(), what));
+        *self.0.trouble.lock() = Some((self.0.env.now(), what));
     }
 
     /// Returns the latest failure of each hook in each bucket within the last ten minutes, newest first.
     #[must_use]
     pub fn hook_failures(&self) -> Vec<HookFailure> {
-        let mut failures = lock(&self.0.hook_failures);
+        let mut failures = self.0.hook_failures.lock();
         failures.retain(|(at, _)| self.0.env.now() < *at + TROUBLE_SHOWN_FOR);
         failures.iter().map(|(_, failure)| failure.clone()).collect()
     }
 
     pub(crate) fn note_hook_failure(&self, failure: HookFailure) {
-        let mut failures = lock(&self.0.hook_failures);
+        let mut failures = self.0.hook_failures.lock();
         failures.retain(|(_, earlier)| earlier.bucket != failure.bucket || earlier.hook != failure.hook);
         failures.insert(0, (self.0.env.now(), failure));
         failures.truncate(HOOK_FAILURES_MAX);
@@ -306,7 +303,7 @@ impl Scripts {
     }
 
     fn put_back(&self, pool: &Pool, worker: Box<dyn Worker>, scope: Scope) {
-        let mut idle = lock(&pool.idle);
+        let mut idle = pool.idle.lock();
         idle.workers.push((worker, scope, self.0.env.now()));
         if !std::mem::replace(&mut idle.is_swept, true) {
             self.0.env.spawn("script-workers", self.clone().sweep(matches!(scope, Scope::Hook { .. })));
@@ -318,7 +315,7 @@ impl Scripts {
         let (env, pool) = (&self.0.env, if of_hooks { &self.0.of_hooks } else { &self.0.of_jobs });
         loop {
             env.sleep(IDLE_MAX / 4).await;
-            let mut idle = lock(&pool.idle);
+            let mut idle = pool.idle.lock();
             idle.workers.retain(|(_, _, since)| env.now() < *since + IDLE_MAX);
             idle.is_swept = !idle.workers.is_empty();
             if !idle.is_swept {

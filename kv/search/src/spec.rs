@@ -1,6 +1,7 @@
 //! What each index must contain, as resolved from the definitions and the bucket properties.
 
 use crate::{Attachment, Definitions, Error, generations::Generations};
+use parking_lot::{Mutex, MutexGuard};
 use rondel_buckets::{DataType, Placement, bucket_bytes, put_part, take_type, type_prefix, with_placement};
 use rondel_core::{
     Cluster,
@@ -10,10 +11,7 @@ use rondel_core::{
 use rondel_dt::Kind;
 use rondel_fulltext::{FORMAT, PREVIOUS_FORMAT, Schema};
 use rondel_kv::ConsistentObject;
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 /// The service whose rows a part of an index covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -131,7 +129,7 @@ impl Specs {
     }
 
     fn lock_current(&self) -> MutexGuard<'_, Resolved> {
-        let mut resolved = self.resolved.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut resolved = self.resolved.lock();
         loop {
             let sets = self.properties.current();
             if resolved.sets.as_ref().is_some_and(|known| known.is_same(&sets)) {

@@ -3,12 +3,10 @@
 //! A stored value shows that an earlier attempt was applied, but not that it ran its hooks: it may have timed out. So only
 //! the node that ran them suppresses a second call.
 
+use parking_lot::Mutex;
 use rondel_buckets::Bucket;
 use rondel_core::{proto::id::RequestId, vnode::Digest};
-use std::{
-    collections::{BTreeSet, VecDeque},
-    sync::{Mutex, PoisonError},
-};
+use std::collections::{BTreeSet, VecDeque};
 
 /// The latest requests that ran post-commit hooks on this node.
 #[derive(Default)]
@@ -27,7 +25,7 @@ impl PostCommitLedger {
     /// Records a request, and returns whether it is new.
     pub(crate) fn record(&self, bucket: &Bucket, key: &[u8], request: RequestId) -> bool {
         let entry = (request.0, Digest::of(&[&bucket.prefix(), key]).0);
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.lock();
         if !entries.known.insert(entry) {
             return false;
         }

@@ -12,7 +12,6 @@ pub use keyring::{Fingerprint, Keyring, KeyringError};
 
 use crate::{Error, Store, error::MISSING_KEY};
 use rondel_core::{consensus::PropertySet, node::ChangeError, proto::boxed};
-use std::sync::{PoisonError, RwLockReadGuard};
 
 /// The property set with the fingerprints of the master keys in use, as a JSON array. The last is the current key.
 const MASTER_KEYS: &str = "master-keys";
@@ -38,14 +37,14 @@ pub struct KeyStatus {
 impl Store {
     /// Replaces this node's master keys, also those that objects need. [`Store::reload_keyring`] keeps such keys.
     pub fn set_keyring(&self, keyring: Keyring) {
-        *self.0.keyring.write().unwrap_or_else(PoisonError::into_inner) = keyring;
+        *self.0.keyring.write() = keyring;
     }
 
     /// Replaces this node's master keys, but keeps those that stored objects may need. Returns the kept keys that
     /// `keyring` lacks. They last only as long as the process.
     pub fn reload_keyring(&self, mut keyring: Keyring) -> Vec<Fingerprint> {
         // The lock comes first, so that no write can begin to use a key after this has found it unused.
-        let mut held = self.0.keyring.write().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.0.keyring.write();
         let needed = [self.keys_in(MASTER_KEYS), self.needed_lost_keys()].concat();
 
         let retained = keyring.retain_from(&held, &needed);
@@ -60,7 +59,7 @@ impl Store {
         KeyStatus {
             current: in_use.last().copied(),
             in_use,
-            held: self.keyring().fingerprints(),
+            held: self.0.keyring.read().fingerprints(),
             lost: self.needed_lost_keys(),
         }
     }
@@ -97,7 +96,7 @@ impl Store {
     pub(crate) fn wrap_key(&self, key: Option<DataKey>) -> Result<Option<WrappedKey>, Error> {
         let Some(key) = key else { return Ok(None) };
         let master = self.current_master_key()?;
-        key.wrap(&self.keyring(), master, self.env().random_u128())
+        key.wrap(&self.0.keyring.read(), master, self.env().random_u128())
             .map(Some)
             .ok_or_else(|| self.missing_key(master))
     }
@@ -105,7 +104,7 @@ impl Store {
     pub(crate) fn unwrap_key(&self, wrapped: Option<&WrappedKey>) -> Result<Option<DataKey>, Error> {
         let Some(wrapped) = wrapped else { return Ok(None) };
         let master = wrapped.master();
-        let opened = wrapped.open(&self.keyring());
+        let opened = wrapped.open(&self.0.keyring.read());
 
         match opened {
             Some(key) => key.map(Some),
@@ -118,7 +117,7 @@ impl Store {
 
     /// Whether the operator has accepted the loss of a master key, and has not given it back to this node.
     fn is_lost(&self, master: Fingerprint) -> bool {
-        self.keys_in(LOST_KEYS).contains(&master) && !self.keyring().fingerprints().contains(&master)
+        self.keys_in(LOST_KEYS).contains(&master) && !self.0.keyring.read().fingerprints().contains(&master)
     }
 
     fn needed_lost_keys(&self) -> Vec<Fingerprint> {
@@ -146,10 +145,6 @@ impl Store {
             Ok(Some(PropertySet::new(1, keys.to_string().into_bytes())))
         };
         self.0.properties.change(set, change).await.map_err(Error::of_change)
-    }
-
-    fn keyring(&self) -> RwLockReadGuard<'_, Keyring> {
-        self.0.keyring.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn missing_key(&self, master: Fingerprint) -> Error {

@@ -6,11 +6,9 @@ use crate::{
     head::{ATTEMPTS_MAX, Command, Context, Field, Head, HeadKey, Page},
     object::Extension,
 };
+use parking_lot::Mutex;
 use rondel_core::{node::ChangeError, proto::boxed};
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::BTreeMap;
 
 /// The result of rewrapping one key.
 struct RewrappedHead {
@@ -84,7 +82,7 @@ impl Store {
             move |key: HeadKey| async move {
                 let head = self.rewrap_head(&key).await.map_err(|error| naming_key(error, bucket, &key))?;
 
-                let mut counts = unreadable.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut counts = unreadable.lock();
                 let lost = if field == Field::Uploads { head.lost_uploads } else { head.lost_versions };
                 lost.into_iter().for_each(|master| *counts.entry(master).or_default() += 1);
                 Ok(head.is_changed)
@@ -102,7 +100,7 @@ impl Store {
         }
 
         let page = self.visit_heads(bucket.id, Field::Objects, after, &rewrap(Field::Objects)).await?;
-        let unreadable = unreadable.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let unreadable = unreadable.lock().clone();
         Ok(PassPage { changed: page.changed + changed, unreadable, ..page })
     }
 

@@ -16,10 +16,11 @@ pub use sweep::SweepReport;
 
 use crate::{Error, Store, chunk::ChunkVnode, head::HeadKey};
 use collector::Heads;
+use parking_lot::{Mutex, MutexGuard};
 use rondel_core::{node::Properties, store::Admission};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
@@ -108,7 +109,7 @@ impl Store {
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.0.gc.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.gc.0.lock()
     }
 
     pub(crate) fn is_leader(&self) -> bool {

@@ -2,15 +2,16 @@
 //!
 //! Buckets that share a webhook or a remote wait in one line for it, each with one key, and so take turns.
 
-use super::{OutboxTransport, destination::Destination, lock};
+use super::{OutboxTransport, destination::Destination};
 use crate::{Error, Store, head::HeadKey};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use parking_lot::Mutex;
 use rondel_core::courier::{self, Deliveries, DeliveryOutcome, QueueStep};
 use std::{
     collections::BTreeMap,
     pin::pin,
     sync::{
-        Arc, Mutex, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -125,7 +126,7 @@ impl Worker {
     }
 
     fn limits_of(&self, target: String) -> Arc<TargetLimits> {
-        let mut targets = lock(&self.targets);
+        let mut targets = self.targets.lock();
         let name = (self.queue.destination().webhook.is_none(), target);
         if let Some(limits) = targets.get(&name).and_then(Weak::upgrade) {
             return limits;

@@ -1,6 +1,6 @@
 //! The destinations of buckets. Heads know only a bucket's id, so this finds its name, also after its deletion.
 
-use super::{State, lock};
+use super::State;
 use crate::{
     Bucket, Error, Owner, Store,
     bucket::IDS,
@@ -74,7 +74,7 @@ impl Destination {
 
 impl State {
     pub(crate) fn remember_name(&self, bucket: u64, name: &str) {
-        let mut names = lock(&self.names);
+        let mut names = self.names.lock();
         if names.len() >= NAMES_MAX {
             names.clear();
         }
@@ -82,7 +82,7 @@ impl State {
     }
 
     pub(super) fn name_of(&self, bucket: u64) -> Option<String> {
-        lock(&self.names).get(&bucket).cloned()
+        self.names.lock().get(&bucket).cloned()
     }
 }
 

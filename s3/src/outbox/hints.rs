@@ -1,11 +1,12 @@
 //! Tells couriers of the keys that this node has just changed, so that they need not wait for a scan.
 
-use super::{destination::Destination, lock};
+use super::destination::Destination;
 use crate::{
     Store,
     head::{Context, HeadKey, ReplicationStep},
 };
-use std::{collections::BTreeMap, sync::Mutex};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use tokio::sync::Notify;
 
 /// Further hints are dropped.
@@ -28,7 +29,7 @@ impl Store {
 
         let webhooks = context.subscriptions.iter().map(|subscription| Some(subscription.target.clone()));
         let hints = &self.0.outbox.hints;
-        let mut keys = lock(&hints.keys);
+        let mut keys = hints.keys.lock();
         for webhook in webhooks.chain(replicates.then_some(None)) {
             let hint = (Destination { bucket: key.bucket(), webhook }, key.key().to_owned());
             if keys.len() < HINTS_MAX && keys.last() != Some(&hint) {
@@ -45,7 +46,7 @@ impl Store {
             hints.added.notified().await;
 
             let mut keys = BTreeMap::<Destination, Vec<String>>::new();
-            for (destination, key) in std::mem::take(&mut *lock(&hints.keys)) {
+            for (destination, key) in std::mem::take(&mut *hints.keys.lock()) {
                 keys.entry(destination).or_default().push(key);
             }
             self.hand_out(keys, true).await;

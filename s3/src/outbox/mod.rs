@@ -28,11 +28,9 @@ use crate::{
     head::{Command, Context, HeadKey, OutboxChange},
 };
 use futures_util::future::{BoxFuture, join4};
+use parking_lot::Mutex;
 use rondel_core::{Cluster, proto::boxed, request::Service, vnode::BoxError};
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Carries events and versions out of the cluster.
 ///
@@ -99,8 +97,4 @@ impl Store {
     pub(crate) async fn change_outbox(&self, key: &HeadKey, change: OutboxChange) -> Result<(), Error> {
         self.execute(key, Command::Outbox(change), Context::default()).await.map(drop)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -9,10 +9,11 @@ pub(crate) use read::RecallNeeds;
 pub use read::VersionPage;
 
 use crate::{Store, UploadId, Version, head::HeadKey};
+use parking_lot::Mutex;
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Instant,
@@ -58,8 +59,4 @@ impl Store {
             false => PageSizes { kept: 32, full: 768 },
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,7 +2,7 @@
 //!
 //! A page may be replaced and collected after its head was read. The lookup then starts again with the current head.
 
-use super::{StoredVersions, lock};
+use super::StoredVersions;
 use crate::{
     Bucket, CurrentRecord, Error, Store, UploadId, Version,
     head::{ATTEMPTS_MAX, Head, HeadKey, Page, Recall},
@@ -291,7 +291,7 @@ impl Store {
         let upload = page.blob.upload;
         let now = self.env().now();
         {
-            let mut cache = lock(&self.0.pages.cache);
+            let mut cache = self.0.pages.cache.lock();
             cache.retain(|(_, read, _)| now < *read + CACHE_TTL);
             if let Some((.., versions)) = cache.iter().find(|(cached, ..)| *cached == upload) {
                 return Ok(versions.clone());
@@ -305,7 +305,7 @@ impl Store {
             versions => Arc::new(versions?),
         };
 
-        let mut cache = lock(&self.0.pages.cache);
+        let mut cache = self.0.pages.cache.lock();
         if cache.len() >= CACHED_PAGES_MAX {
             cache.pop_front();
         }

@@ -2,7 +2,6 @@
 //!
 //! A page is written into an open upload. One command then swaps it in, unless what it replaces has changed.
 
-use super::lock;
 use crate::{
     Bucket, Error, ObjectPart, Store, UploadId, Version,
     chunk::{Chunk, ChunkKey},
@@ -59,7 +58,7 @@ impl Store {
 
     pub(crate) fn spill_in_background(&self, key: &HeadKey) {
         {
-            let mut spilling = lock(&self.0.pages.spilling);
+            let mut spilling = self.0.pages.spilling.lock();
             if spilling.len() >= SPILLS_AT_ONCE || spilling.contains(key) {
                 return;
             }
@@ -73,7 +72,7 @@ impl Store {
                 tracing::debug!(key = key.key(), %error, "cannot move old S3 versions or events to a page");
                 store.env().sleep(SPILL_BACKOFF).await;
             }
-            lock(&store.0.pages.spilling).retain(|other| *other != key);
+            store.0.pages.spilling.lock().retain(|other| *other != key);
         });
     }
 

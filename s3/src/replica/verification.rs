@@ -5,10 +5,10 @@
 
 use crate::{Bucket, Error, Store, UploadId, Version, VersionRecord};
 use futures_util::TryStreamExt as _;
+use parking_lot::{Mutex, MutexGuard};
 use rondel_core::proto::boxed;
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -36,7 +36,7 @@ impl VerifiedPrefixes {
     }
 
     fn recent(&self, now: Instant) -> MutexGuard<'_, BTreeMap<UploadId, (u64, Instant)>> {
-        let mut prefixes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut prefixes = self.0.lock();
         prefixes.retain(|_, (_, read_at)| now < *read_at + PAUSE_MAX);
         prefixes
     }

@@ -4,6 +4,7 @@
 
 use crate::error::ApiError;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use rondel_access::{DYNAMODB_TYPE, Denied, On, Permission, Principal, S3_PERMISSIONS};
 use rondel_buckets::Bucket;
 use rondel_dynamodb::{Table, TableError, TableOwner, TableStore};
@@ -14,7 +15,7 @@ use rondel_server::{
 };
 use serde_json::Value;
 use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError,
+    Arc,
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
@@ -216,7 +217,7 @@ impl ApiContext {
         let checked = self.caller.check_grant(permission, target.as_ref());
         checked.map_err(|denied| ApiError::new(ACCESS_DENIED, denied.to_string()))?;
 
-        self.caller.used_grants().push((permission, target));
+        self.caller.used_grants.lock().push((permission, target));
         Ok(())
     }
 }
@@ -248,10 +249,6 @@ impl Caller {
         self.audit(target, "denied", None);
         Err(Denied::Lacks { user: self.who.to_string(), permission, on: resource(target).to_string() })
     }
-
-    fn used_grants(&self) -> MutexGuard<'_, Vec<(Permission, Option<Bucket>)>> {
-        self.used_grants.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Permit for Caller {
@@ -263,7 +260,8 @@ impl Permit for Caller {
                 self.audit(None, "denied", None);
                 return Err(Denied::NeedsLogin);
             }
-            self.used_grants()
+            self.used_grants
+                .lock()
                 .iter()
                 .try_for_each(|(permission, target)| self.check_grant(*permission, target.as_ref()))
         })

@@ -15,6 +15,7 @@ use futures_util::TryStreamExt as _;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, header, request::Parts};
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
+use parking_lot::Mutex;
 use rondel_access::{Principal, Security};
 use rondel_core::env::Env;
 use rondel_dynamodb::TableStore;
@@ -30,7 +31,7 @@ use serde_json::Value;
 use std::{
     pin::pin,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,

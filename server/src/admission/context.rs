@@ -6,13 +6,14 @@ use crate::{
     gateway::{LimitError, Turn},
 };
 use futures_util::future::{BoxFuture, pending};
+use parking_lot::Mutex;
 use rondel_access::{Access, Denied, On, Permission, Principal, Target, Traffic};
 use rondel_core::request::measure_rows;
 use std::{
     mem,
     pin::pin,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -266,26 +267,26 @@ impl RequestContext {
     /// Counts further items of a batch as requests. The user's next requests pay for any excess over the rate limit.
     pub fn count_items(&self, items: u64) {
         self.guard.quotas().count_requests(&self.who, items);
-        self.unbilled().requests += items;
+        self.unbilled.lock().requests += items;
         self.covered.fetch_add(items * ROW_BYTES_PER_ITEM, Relaxed);
     }
 
     /// Counts bytes of the request.
     pub fn count_received(&self, bytes: u64) {
-        self.unbilled().bytes_in += bytes;
+        self.unbilled.lock().bytes_in += bytes;
     }
 
     /// Counts bytes of the response.
     pub fn count_sent(&self, bytes: u64) {
         if !self.is_for_head {
-            self.unbilled().bytes_out += bytes;
+            self.unbilled.lock().bytes_out += bytes;
         }
     }
 
     /// Bills the traffic so far.
     pub(crate) fn settle(&self) {
         let Some(scope) = self.scope.get() else { return };
-        let traffic = mem::take(&mut *self.unbilled());
+        let traffic = mem::take(&mut *self.unbilled.lock());
         if traffic == Traffic::default() {
             return;
         }
@@ -299,7 +300,7 @@ impl RequestContext {
 
     /// Discards the traffic, because the request is refused or will be repeated.
     pub(crate) fn forget(self) {
-        *self.unbilled() = Traffic::default();
+        *self.unbilled.lock() = Traffic::default();
         self.touched.store(0, Relaxed);
     }
 
@@ -320,19 +321,15 @@ impl RequestContext {
     }
 
     fn covered_bytes(&self) -> u64 {
-        let traffic = *self.unbilled();
+        let traffic = *self.unbilled.lock();
         self.covered.load(Relaxed) + traffic.bytes_in + traffic.bytes_out
     }
 
     fn charge(&self) -> Result<Option<u64>, LimitError> {
         let admitted = self.guard.quotas().admit(&self.who).map_err(LimitError);
         let bandwidth = admitted.inspect_err(|_| self.guard.metrics().rate_limited.increment(1))?;
-        self.unbilled().requests += 1;
+        self.unbilled.lock().requests += 1;
         Ok(bandwidth)
-    }
-
-    fn unbilled(&self) -> MutexGuard<'_, Traffic> {
-        self.unbilled.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -9,13 +9,10 @@ use futures_util::{
     StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
 };
+use parking_lot::Mutex;
 use rondel_access::Principal;
 use rondel_spool::{Budget, Buffer, Reservation, SpoolError, SpoolFile};
-use std::{
-    io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{io, sync::Arc, time::Duration};
 
 /// The memory for the body and the response of one request. It is released on drop.
 pub struct RequestMemory {
@@ -60,7 +57,7 @@ impl RequestMemory {
     pub async fn buffer(&self, bytes: usize) -> Result<BodyBuffer, SpoolError> {
         if bytes > Self::SMALL_BYTES {
             match self.wait(Box::pin(self.budget.buffer(&client_name(&self.who), bytes))).await? {
-                Buffer::Memory(memory) => *self.held() = Some((memory, bytes)),
+                Buffer::Memory(memory) => *self.held.lock() = Some((memory, bytes)),
                 Buffer::File(file) => return Ok(BodyBuffer::File(file)),
             }
         }
@@ -88,7 +85,7 @@ impl RequestMemory {
         }
 
         self.release();
-        let mut held = self.held();
+        let mut held = self.held.lock();
         *held =
             self.budget.try_working_memory_for(&client_name(&self.who), bytes).map(|memory| (memory, bytes));
         held.is_some()
@@ -102,18 +99,18 @@ impl RequestMemory {
         if !self.try_reserve(bytes) {
             let memory =
                 self.wait(Box::pin(self.budget.working_memory(&client_name(&self.who), bytes))).await?;
-            *self.held() = Some((memory, bytes));
+            *self.held.lock() = Some((memory, bytes));
         }
         Ok(())
     }
 
     pub(crate) fn reserved_bytes(&self) -> usize {
-        self.held().as_ref().map_or(0, |(_, bytes)| *bytes)
+        self.held.lock().as_ref().map_or(0, |(_, bytes)| *bytes)
     }
 
     /// Releases the reservation.
     pub fn release(&self) {
-        *self.held() = None;
+        *self.held.lock() = None;
     }
 
     /// Moves a large response to where it can wait for a slow client, and releases the reservation. The stream fails if
@@ -172,10 +169,6 @@ impl RequestMemory {
             self.guard.metrics().no_memory.increment(1);
             SpoolError::Full
         })
-    }
-
-    fn held(&self) -> MutexGuard<'_, Option<(Reservation, usize)>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,13 +4,13 @@
 //! own response is parked. As in TCP's slow start, an idle window assumes large values, and opens as small ones arrive.
 
 use super::RequestMemory;
+use parking_lot::Mutex;
 use rondel_access::Principal;
 use rondel_core::{env::Env, node::RequestTrace};
 use rondel_spool::Turnstiles;
 use rustc_hash::FxBuildHasher;
 use std::{
     hash::BuildHasher as _,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -78,7 +78,7 @@ impl ReadWindows {
 
 impl Window {
     fn expected_bytes(&self, now: Instant) -> usize {
-        let mut estimate = self.estimate();
+        let mut estimate = self.estimate.lock();
         if now > estimate.used_at + IDLE_AFTER {
             estimate.bytes = estimate.bytes.max(INITIAL_ESTIMATE);
         }
@@ -86,16 +86,12 @@ impl Window {
         estimate.used_at = now;
         estimate.bytes
     }
-
-    fn estimate(&self) -> MutexGuard<'_, Estimate> {
-        self.estimate.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl ReadSlot<'_> {
     /// Records the memory that the read has taken.
     pub fn observe(&self, bytes: usize) {
-        let mut estimate = self.window.estimate();
+        let mut estimate = self.window.estimate.lock();
         estimate.bytes = bytes.max(estimate.bytes / 8 * 7);
     }
 }

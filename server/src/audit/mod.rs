@@ -9,6 +9,7 @@ mod queue;
 pub use line::redact_referers;
 
 use metrics::{Counter, Recorder, counter, describe_counter};
+use parking_lot::Mutex;
 use queue::{Queue, REPEAT_INTERVAL};
 use rondel_access::Principal;
 use rondel_core::env::Env;
@@ -18,7 +19,7 @@ use std::{
     io::{self, Write as _},
     os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 use tokio::sync::{mpsc, oneshot};
@@ -95,7 +96,7 @@ impl Audit {
 
     /// Records an event without blocking.
     pub fn note(&self, event: &Event<'_>) {
-        let mut queue = self.shared.queue();
+        let mut queue = self.shared.queue.lock();
         if !queue.push(event, self.shared.env.now(), self.shared.env.wall_ms()) {
             self.lost.increment(1);
         }
@@ -107,7 +108,7 @@ impl Audit {
 
     /// Returns the time since an event was last dropped, if any was.
     pub(crate) fn since_loss(&self) -> Option<Duration> {
-        let lost_at = self.shared.queue().lost_at()?;
+        let lost_at = self.shared.queue.lock().lost_at()?;
         Some(self.shared.env.now().saturating_duration_since(lost_at))
     }
 
@@ -126,7 +127,7 @@ impl Shared {
         loop {
             let wakeup = wakeups.recv().await;
             let is_flush = !matches!(wakeup, Some(Wakeup::Write));
-            let lines = self.queue().take(self.env.now(), self.env.wall_ms(), is_flush);
+            let lines = self.queue.lock().take(self.env.now(), self.env.wall_ms(), is_flush);
             self.env.worker(WORKER).watch(async { write_lines(file, &lines) }).await;
 
             match wakeup {
@@ -140,16 +141,12 @@ impl Shared {
     /// The writer has no timer of its own, which would panic if its thread outlived the runtime.
     async fn wake_when_due(self: Arc<Self>, writer: mpsc::WeakSender<Wakeup>) {
         loop {
-            let deadline = self.queue().deadline().unwrap_or_else(|| self.env.now() + REPEAT_INTERVAL);
+            let deadline = self.queue.lock().deadline().unwrap_or_else(|| self.env.now() + REPEAT_INTERVAL);
             self.env.sleep_until(deadline.max(self.env.now() + WAKEUP_INTERVAL_MIN)).await;
 
             let Some(writer) = writer.upgrade() else { return };
             let _ = writer.try_send(Wakeup::Write);
         }
-    }
-
-    fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,6 +1,7 @@
 //! The cursors of incremental backups, as a backup stores them.
 
 use super::Backups;
+use parking_lot::Mutex;
 use rondel_core::{
     proto::id::NodeId,
     request::{ChangeCursors, ScanPlan},
@@ -11,7 +12,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
     num::ParseIntError,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -83,12 +84,12 @@ impl ChangeScope {
     pub(super) fn restrict(&self, plan: ScanPlan) -> ScanPlan {
         let absent = Arc::clone(&self.absent);
         plan.changed_since(self.since.0.clone(), move |node| {
-            absent.lock().unwrap_or_else(PoisonError::into_inner).insert(node);
+            absent.lock().insert(node);
         })
     }
 
     pub(super) fn take_absent(&self) -> BTreeSet<String> {
-        let absent = mem::take(&mut *self.absent.lock().unwrap_or_else(PoisonError::into_inner));
+        let absent = mem::take(&mut *self.absent.lock());
         absent.iter().map(ToString::to_string).collect()
     }
 }

@@ -8,6 +8,7 @@ use super::{Cursors, Holds, RingRange, Row, Skipped, changes::ChangeScope, snaps
 use crate::services::{BucketService, DataTypes, RowStream, ServiceRegistry};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use parking_lot::Mutex;
 use rondel_buckets::{escaped, parts, unescaped};
 use rondel_core::{
     node::MemberState,
@@ -23,7 +24,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt, mem,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU8, Ordering},
     },
 };
@@ -224,7 +225,7 @@ impl Rows {
                 }
                 continue;
             };
-            let page = pages.get_mut().unwrap_or_else(PoisonError::into_inner).next().await;
+            let page = pages.get_mut().next().await;
 
             // Surplus replicas may have been removed from the slots that the scan has asked. The pages of a range are kept
             // even if it fails later, so each one is checked.

@@ -22,6 +22,7 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use metrics::Counter;
+use parking_lot::Mutex;
 use rondel_core::{
     env::{BoxFuture, Env, Stream},
     request::{ClientConnection, RequestOrigin},
@@ -30,7 +31,7 @@ use std::{
     error::Error,
     io,
     pin::{Pin, pin},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
     time::{Duration, Instant},
 };
@@ -191,7 +192,7 @@ impl Future for SyncSleep {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        self.0.get_mut().unwrap_or_else(PoisonError::into_inner).as_mut().poll(cx)
+        self.0.get_mut().as_mut().poll(cx)
     }
 }
 

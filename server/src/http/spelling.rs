@@ -9,11 +9,8 @@ use futures_util::FutureExt as _;
 use http_body_util::Empty;
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
-use std::{
-    convert::Infallible,
-    future::ready,
-    sync::{Arc, Mutex, PoisonError},
-};
+use parking_lot::Mutex;
+use std::{convert::Infallible, future::ready, sync::Arc};
 
 /// Returns response extensions that make hyper write index headers in lowercase. It writes all others in title case.
 ///
@@ -29,7 +26,7 @@ pub(super) fn extensions<'a>(names: impl Iterator<Item = &'a HeaderName>) -> Ext
     let noted = Arc::new(Mutex::new(Extensions::new()));
     let note = Arc::clone(&noted);
     let service = service_fn(move |request: Request<Incoming>| {
-        *note.lock().unwrap_or_else(PoisonError::into_inner) = request.into_parts().0.extensions;
+        *note.lock() = request.into_parts().0.extensions;
         ready(Ok::<_, Infallible>(Response::new(Empty::<Bytes>::new())))
     });
     let wire = TokioIo::new(tokio::io::join(request.as_bytes(), tokio::io::sink()));
@@ -37,7 +34,7 @@ pub(super) fn extensions<'a>(names: impl Iterator<Item = &'a HeaderName>) -> Ext
     parser.preserve_header_case(true).max_headers(small.len()).max_header_size(request.len() + 1);
     // The future never waits, and its response is not needed.
     let _ = parser.serve_connection(wire, service).now_or_never();
-    std::mem::take(&mut *noted.lock().unwrap_or_else(PoisonError::into_inner))
+    std::mem::take(&mut *noted.lock())
 }
 
 /// Appends a header name in the casing of a multipart part.

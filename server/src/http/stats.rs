@@ -14,12 +14,13 @@ use crate::{
     snapshot::{MetricsSnapshot, MetricsSource, RequestHistogram},
 };
 use axum::response::Response;
+use parking_lot::Mutex;
 use rondel_core::{env::Env, vnode::Vnode as _};
 use rondel_kv::KvVnode;
 use serde_json::{Map, Value, json};
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -71,7 +72,7 @@ impl Stats {
 
     /// Adds a sample. Keeps those of the last minute, and one older one.
     fn note(&self, now: Instant, note: Note) {
-        let mut notes = self.notes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut notes = self.notes.lock();
         notes.push_back((now, note));
         while notes.get(1).is_some_and(|(at, _)| now.saturating_duration_since(*at) >= MINUTE) {
             notes.pop_front();
@@ -81,7 +82,7 @@ impl Stats {
     /// The metrics now and about a minute ago.
     fn last_minute(&self) -> (Note, Note) {
         let now = self.source.read(Note::of);
-        let notes = self.notes.lock().unwrap_or_else(PoisonError::into_inner);
+        let notes = self.notes.lock();
         let before = notes.front().map(|(_, note)| note.clone()).unwrap_or_default();
         (before, now)
     }

@@ -11,6 +11,7 @@ use crate::{
     feeds::{self, BucketFeed, Change, FeedOwner, FeedSpec, FeedUpdate},
 };
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rondel_access::Security;
 use rondel_core::{
     Cluster,
@@ -18,11 +19,7 @@ use rondel_core::{
     feed::{Cursor, FailingKey, FeedError, FeedStatus, Poll, RETENTION_DEFAULT},
 };
 use rondel_kv::Bucket;
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// The most feeds of one user, including expired ones. While security is enabled, all guests count as one user.
 pub(super) const FEEDS_PER_OWNER_MAX: usize = 16;
@@ -377,7 +374,7 @@ impl Server {
 impl RunningPolls {
     /// Counts a poll until the result is dropped, and limits the size of its page.
     fn enter(&self, feed: u64, poll: &mut Poll) -> Result<Arc<()>, Error> {
-        let mut feeds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut feeds = self.0.lock();
         feeds.retain(|_, polls| Arc::strong_count(polls) > 1);
 
         // The map's own reference stands for the new poll.

@@ -3,6 +3,7 @@
 use super::{Needs, On, Operation, Permission::GetPreflist, Side, error::Error, services::Services};
 use crate::pbc::LISTENER;
 use bytes::{BufMut as _, Bytes};
+use parking_lot::Mutex;
 use rondel_core::{
     node::{RouteMember, Routes},
     proto::id::Lineage,
@@ -13,7 +14,7 @@ use rondel_proto::riak::ring::{
 };
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -65,7 +66,7 @@ impl Operation for RingLineage {
 
 fn current(on: &Services) -> Result<Arc<RondelRingResp>, Error> {
     let cluster = on.registry.cluster();
-    let (now, mut cache) = (cluster.env().now(), on.ring.lock().unwrap_or_else(PoisonError::into_inner));
+    let (now, mut cache) = (cluster.env().now(), on.ring.lock());
     if let Some((_, ring)) = cache.as_ref().filter(|(built, _)| now < *built + CACHED_FOR) {
         return Ok(ring.clone());
     }

@@ -4,11 +4,12 @@ use super::*;
 use crate::rt;
 use ::metrics::NoopRecorder;
 use futures_util::stream;
+use parking_lot::Mutex;
 use proptest::prelude::*;
 use rondel_client::{Connection, ConnectionError};
 use rondel_kv::{BadContext, NameError};
 use rondel_proto::riak::{Code, Coded, QuorumName};
-use std::{collections::BTreeMap, sync::Mutex};
+use std::collections::BTreeMap;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
@@ -43,18 +44,18 @@ impl PbService for InMap {
             }
             _ => {}
         }
-        let content = self.objects.lock().unwrap().get(&request.key).cloned();
+        let content = self.objects.lock().get(&request.key).cloned();
         Ok(RpbGetResp { content: content.into_iter().collect(), ..RpbGetResp::default() })
     }
 
     async fn put(&self, _: &Principal, request: RpbPutReq) -> Result<RpbPutResp, RiakError> {
         let key = request.key.unwrap_or_else(|| "made".into());
-        self.objects.lock().unwrap().insert(key, request.content);
+        self.objects.lock().insert(key, request.content);
         Ok(RpbPutResp::default())
     }
 
     async fn delete(&self, _: &Principal, request: RpbDelReq) -> Result<(), RiakError> {
-        self.objects.lock().unwrap().remove(&request.key);
+        self.objects.lock().remove(&request.key);
         Ok(())
     }
 
@@ -79,7 +80,7 @@ impl PbService for InMap {
         _: &Principal,
         request: RpbListKeysReq,
     ) -> impl Stream<Item = Result<Vec<Bytes>, RiakError>> + Send {
-        let keys: Vec<_> = self.objects.lock().unwrap().keys().map(|key| Ok(vec![key.clone()])).collect();
+        let keys: Vec<_> = self.objects.lock().keys().map(|key| Ok(vec![key.clone()])).collect();
         let end = if request.bucket == "broken" { vec![Err(RiakError::Timeout)] } else { vec![Ok(vec![])] };
         stream::iter(keys.into_iter().chain(end))
     }

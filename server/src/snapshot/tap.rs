@@ -6,10 +6,11 @@ use metrics::{
     Counter, CounterFn, Gauge, GaugeFn, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder,
     SharedString, Unit,
 };
+use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
@@ -98,7 +99,7 @@ impl MetricsTap {
     }
 
     pub(super) fn read<T>(&self, read: impl FnOnce(&MetricsSnapshot<'_>) -> T) -> T {
-        let series = self.series();
+        let series = self.series.lock();
         let mut samples = Vec::new();
         for (key, counter) in &series.counters {
             samples.push(sample(key.name(), key, counter.copy.load(Relaxed) as f64));
@@ -110,10 +111,6 @@ impl MetricsTap {
             histogram.add_samples(key, &self.bound_labels, &mut samples);
         }
         read(&MetricsSnapshot { samples, is_tapped: true })
-    }
-
-    fn series(&self) -> MutexGuard<'_, TappedSeries> {
-        self.series.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -160,7 +157,7 @@ impl Recorder for MetricsTap {
             return handle;
         }
         let tapped = Tapped { handle, copy: AtomicU64::new(0) };
-        Counter::from_arc(self.series().counters.entry(key.clone()).or_insert(Arc::new(tapped)).clone())
+        Counter::from_arc(self.series.lock().counters.entry(key.clone()).or_insert(Arc::new(tapped)).clone())
     }
 
     fn register_gauge(&self, key: &Key, metadata: &Metadata<'_>) -> Gauge {
@@ -169,7 +166,7 @@ impl Recorder for MetricsTap {
             return handle;
         }
         let tapped = Tapped { handle, copy: AtomicU64::new(0) };
-        Gauge::from_arc(self.series().gauges.entry(key.clone()).or_insert(Arc::new(tapped)).clone())
+        Gauge::from_arc(self.series.lock().gauges.entry(key.clone()).or_insert(Arc::new(tapped)).clone())
     }
 
     fn register_histogram(&self, key: &Key, metadata: &Metadata<'_>) -> Histogram {
@@ -184,7 +181,9 @@ impl Recorder for MetricsTap {
             buckets: self.bound_labels.iter().map(|_| AtomicU64::new(0)).collect(),
             sum_s: AtomicU64::new(0),
         };
-        Histogram::from_arc(self.series().histograms.entry(key.clone()).or_insert(Arc::new(tapped)).clone())
+        Histogram::from_arc(
+            self.series.lock().histograms.entry(key.clone()).or_insert(Arc::new(tapped)).clone(),
+        )
     }
 }
 

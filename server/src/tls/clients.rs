@@ -2,14 +2,15 @@
 //!
 //! A handshake checks a certificate once, but a pooled connection can stay open for months.
 
-use super::{Current, authority::issuer_of, lock, logins::Sighting};
+use super::{Current, authority::issuer_of, logins::Sighting};
+use parking_lot::Mutex;
 use rondel_access::{ClientCertificate, Fingerprint, Issuer};
 use rondel_pki::CertificateInfo;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -43,7 +44,7 @@ impl ClientCertificates {
         for der in chain {
             hasher.update(blake3::hash(der).as_bytes());
         }
-        let (key, mut entries) = (*hasher.finalize().as_bytes(), lock(&self.0));
+        let (key, mut entries) = (*hasher.finalize().as_bytes(), self.0.lock());
         if let Some(entry) =
             entries.get(&key).filter(|entry| entry.is_connected() || entry.certificate.is_trusted())
         {
@@ -69,7 +70,7 @@ impl ClientCertificates {
     /// Returns the certificates that users have logged in with, and forgets those whose connections are closed.
     pub(super) fn sample(&self) -> Vec<Sighting> {
         let mut sample = Vec::new();
-        lock(&self.0).retain(|_, entry| {
+        self.0.lock().retain(|_, entry| {
             let is_connected = entry.is_connected();
             if entry.certificate.has_logged_in() && entry.certificate.is_trusted() {
                 sample.push(entry.sighting(is_connected));
@@ -82,7 +83,7 @@ impl ClientCertificates {
     /// Verifies the chains that have expired, or all if `trust_changed`.
     pub(super) fn refresh(&self, current: &Current, trust_changed: bool, now: Duration) {
         let mut due = Vec::new();
-        lock(&self.0).retain(|_, entry| {
+        self.0.lock().retain(|_, entry| {
             // A connection that was opened before the node knew the cluster's CA would evade its revocations.
             if entry.issuer != issuer_of(&entry.leaf, &current.authority_key_ids) {
                 entry.certificate.set_trusted(false);

@@ -22,6 +22,7 @@ use files::{Identity, Trust, unusable};
 use line::PeekedStream;
 use logins::RecentLogins;
 use metrics::{Gauge, Recorder, Unit, describe_gauge, gauge};
+use parking_lot::Mutex;
 use report::ExpiryMetrics;
 use rondel_access::{Access, Authorities, Authority, ClientCertificate};
 use rondel_core::env::{Env, Stream};
@@ -29,7 +30,7 @@ use rustls::{ServerConfig, pki_types::CertificateDer, sign::SingleCertAndKey};
 use std::{
     io,
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::io::AsyncReadExt as _;
@@ -222,12 +223,12 @@ impl Tls {
     }
 
     fn current(&self) -> Option<Arc<Current>> {
-        lock(&self.0.current).clone()
+        self.0.current.lock().clone()
     }
 
     /// Applies whichever of identity and trust can be loaded, and returns the first error. The first load needs both.
     fn reload(&self, learned: Option<&Authorities>) -> Result<(), TlsError> {
-        let mut authorities = lock(&self.0.authorities);
+        let mut authorities = self.0.authorities.lock();
         if learned.is_some() {
             *authorities = learned.cloned();
         }
@@ -267,8 +268,8 @@ impl Tls {
             authorities: authorities.cloned(),
             authority_key_ids,
         });
-        *lock(&self.0.current) = Some(current.clone());
-        lock(&self.0.logins).record(self.0.clients.sample(), self.0.env.now());
+        *self.0.current.lock() = Some(current.clone());
+        self.0.logins.lock().record(self.0.clients.sample(), self.0.env.now());
         self.0.clients.refresh(&current, trust_changed, now);
         trust_outcome.and(identity_outcome)
     }
@@ -292,7 +293,7 @@ impl Tls {
 
     fn log_failure(&self, from: Option<SocketAddr>, error: &io::Error) {
         let now = self.0.env.now();
-        let mut failures = lock(&self.0.failures);
+        let mut failures = self.0.failures.lock();
         if failures.logged_at.is_some_and(|at| now.saturating_duration_since(at) < FAILURE_LOG_INTERVAL) {
             failures.unlogged += 1;
             return;
@@ -313,10 +314,6 @@ fn or_old<T: Clone>(
         (Err(error), Some(old)) => Ok((old.clone(), Err(error))),
         (Err(error), None) => Err(error),
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

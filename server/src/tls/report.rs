@@ -1,6 +1,6 @@
 //! What a node reports about its CAs and its users' certificates: to metrics, to `doctor` and to a rotation.
 
-use super::{CertificateLogin, Tls, authority::parse, lock};
+use super::{CertificateLogin, Tls, authority::parse};
 use metrics::{Gauge, Recorder, Unit, describe_gauge, gauge};
 use rondel_access::{Access, MemberTrust};
 use rondel_pki::CertificateInfo;
@@ -37,7 +37,7 @@ impl Tls {
             trust.is_next_invalid = !next.is_valid_at(self.0.env.unix_time().as_secs());
         }
 
-        let mut logins = lock(&self.0.logins);
+        let mut logins = self.0.logins.lock();
         let now = self.0.env.now();
         logins.record(self.0.clients.sample(), now);
         logins.retain(|seen| {

@@ -5,10 +5,10 @@
 
 use super::PostError;
 use hyper::StatusCode;
+use parking_lot::Mutex;
 use rondel_core::env::{Backoff, Env};
 use std::{
     pin::pin,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 use tokio::sync::Notify;
@@ -61,7 +61,7 @@ pub(super) struct ThrottlePermit<'a> {
 impl Throttle {
     /// Returns the error of a request that would begin now, if the target is paused.
     pub(super) fn check(&self, now: Instant) -> Result<(), PostError> {
-        self.lock().check(now)
+        self.state.lock().check(now)
     }
 
     /// Waits for room in the window. Fails while the target is paused, because the request would be outdated afterwards.
@@ -77,7 +77,7 @@ impl Throttle {
     }
 
     fn try_admit(&self, now: Instant) -> Result<Option<ThrottlePermit<'_>>, PostError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.check(now)?;
         if state.window.is_some_and(|window| state.in_flight >= window) {
             return Ok(None);
@@ -86,16 +86,12 @@ impl Throttle {
         state.in_flight += 1;
         Ok(Some(ThrottlePermit { throttle: self, pauses: state.pauses }))
     }
-
-    fn lock(&self) -> MutexGuard<'_, ThrottleState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl ThrottlePermit<'_> {
     /// Records the request's outcome. A suspect failure counts only for a batch: a single change is likely to be its cause.
     pub(super) fn finish(self, outcome: &Result<(), PostError>, is_batch: bool, now: Instant) {
-        let mut state = self.throttle.lock();
+        let mut state = self.throttle.state.lock();
         let health = outcome.as_ref().err().map_or(TargetHealth::Up, PostError::target_health);
         let reason = || outcome.as_ref().err().map(ToString::to_string).unwrap_or_default();
 
@@ -123,7 +119,7 @@ impl ThrottlePermit<'_> {
 
 impl Drop for ThrottlePermit<'_> {
     fn drop(&mut self) {
-        self.throttle.lock().in_flight -= 1;
+        self.throttle.state.lock().in_flight -= 1;
         self.throttle.changed.notify_waiters();
     }
 }

@@ -12,15 +12,13 @@ use crate::{
     directory::{DataFile, Directory, DirectoryError, RowWriter},
 };
 use bytes::BytesMut;
+use parking_lot::Mutex;
 use rondel_admin::{
     api::backup::{BackupPart, ChangeNotice, ChangesRequest, Notice},
     client::{AdminClient, AdminError, Sink},
 };
 use rondel_server::backup::{BadFrame, Cursors, Frame, Gap, Holds, RingRange, Row, Skipped, TableRecord};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The result of a download.
 #[derive(Clone, Default)]
@@ -105,7 +103,7 @@ impl<'a> RowSink<'a> {
     ) -> Result<(), CreateError> {
         let body = range.as_deref().cloned();
         let mut response = Response { range, ..Response::default() };
-        let sink: Sink<'_> = &mut |chunk| Ok(response.receive(&chunk, &mut self.output())?);
+        let sink: Sink<'_> = &mut |chunk| Ok(response.receive(&chunk, &mut self.0.lock())?);
         let answer = match (source, body) {
             (RowSource::All(path), Some(range)) => client.stream_with_body(address, path, &range, sink).await,
             (RowSource::All(path), None) => client.stream(address, path, sink).await,
@@ -115,9 +113,9 @@ impl<'a> RowSink<'a> {
                 client.stream_with_body(address, "/v1/backup/changes", &request, sink).await
             }
         };
-        self.output().downloaded.has_scanned |= matches!(source, RowSource::All(_));
+        self.0.lock().downloaded.has_scanned |= matches!(source, RowSource::All(_));
 
-        if let Some(error) = self.output().write_error.take() {
+        if let Some(error) = self.0.lock().write_error.take() {
             return Err(CreateError::WriteRow(error));
         }
         if let Some(error) = response.failure {
@@ -135,17 +133,17 @@ impl<'a> RowSink<'a> {
             return Err(ClusterError::IncompleteDownload(address.to_owned()).into());
         }
 
-        self.output().downloaded.skipped.extend(response.skipped);
+        self.0.lock().downloaded.skipped.extend(response.skipped);
         Ok(())
     }
 
     pub(super) fn report(&self, event: CreateEvent) {
-        (self.output().on_event)(event);
+        (self.0.lock().on_event)(event);
     }
 
     /// Closes the files.
     pub(super) fn finish(self) -> Result<Downloaded, CreateError> {
-        let mut output = self.0.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let mut output = self.0.into_inner();
         for deletion in output.comparison.take().into_iter().flat_map(Comparison::deletions) {
             let deletion = deletion?;
             if !output.downloaded.may_lack(&deletion) {
@@ -157,10 +155,6 @@ impl<'a> RowSink<'a> {
         downloaded.files.extend(objects.finish()?);
         downloaded.files.extend(values.finish()?);
         Ok(downloaded)
-    }
-
-    fn output(&self) -> MutexGuard<'_, Output<'a>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

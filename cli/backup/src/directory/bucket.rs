@@ -5,12 +5,13 @@
 
 use super::{Directory, DirectoryError, FILES, MANIFESTS, Manifest, READERS_LOCK, WRITER_LOCK, foreign};
 use crate::remote::{Client, Condition, Lease, S3Config};
+use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
     io,
     panic::AssertUnwindSafe,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 /// The folder of the readers' leases.
@@ -102,11 +103,11 @@ impl Bucket {
     }
 
     pub(super) fn manifest(&self, name: &str) -> io::Result<Vec<u8>> {
-        if let Some(text) = self.cached().get(name) {
+        if let Some(text) = self.manifests.lock().get(name) {
             return Ok(text.clone());
         }
         let text = self.client.get(&manifest_key(name))?.ok_or(io::ErrorKind::NotFound)?.body;
-        self.cached().insert(name.to_owned(), text.clone());
+        self.manifests.lock().insert(name.to_owned(), text.clone());
         Ok(text)
     }
 
@@ -117,11 +118,7 @@ impl Bucket {
 
     /// Forgets the manifests that are not among the sorted `names` of a new listing.
     pub(super) fn forget_others(&self, names: &[String]) {
-        self.cached().retain(|name, _| names.binary_search(name).is_ok());
-    }
-
-    fn cached(&self) -> MutexGuard<'_, BTreeMap<String, Vec<u8>>> {
-        self.manifests.lock().unwrap_or_else(PoisonError::into_inner)
+        self.manifests.lock().retain(|name, _| names.binary_search(name).is_ok());
     }
 }
 

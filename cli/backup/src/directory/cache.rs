@@ -1,15 +1,17 @@
 //! What a process remembers of a directory's files, which never change once they are complete.
 
 use super::{DataFile, Directory, DirectoryError, Manifest, catalog::StoredVersions};
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use parking_lot::{Mutex, MutexGuard};
+use std::{collections::BTreeMap, sync::Arc};
 
 /// The parsed manifests and S3 catalogs of one directory. A schedule keeps it between backups, so that it reads each only
 /// once. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct DirectoryCache(Arc<Mutex<CachedFiles>>);
+
+// The released API is unwind safe, which the locks of `parking_lot` are not.
+impl std::panic::RefUnwindSafe for DirectoryCache {}
+impl std::panic::UnwindSafe for DirectoryCache {}
 
 #[derive(Debug, Default)]
 pub(super) struct CachedFiles {
@@ -20,7 +22,7 @@ pub(super) struct CachedFiles {
 
 impl DirectoryCache {
     pub(super) fn lock(&self) -> MutexGuard<'_, CachedFiles> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn forget_others(&self, sorted_names: &[String]) {

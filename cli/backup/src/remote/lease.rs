@@ -6,10 +6,11 @@
 
 use super::{Client, Condition, transport::Reply};
 use crate::runtime;
+use parking_lot::Mutex;
 use std::{
     io,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         mpsc::{self, RecvTimeoutError},
     },
     thread::JoinHandle,
@@ -97,7 +98,7 @@ impl Drop for Lease {
 
 impl Holder {
     fn renew(&self) -> io::Result<bool> {
-        let mut writes = self.writes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writes = self.writes.lock();
         let before = self.client.get(&self.name)?;
         let condition = match &before {
             None => Condition::Absent,

@@ -19,6 +19,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use parking_lot::Mutex;
 use rondel_admin::{api::cluster::Token, api::status::Health};
 use rondel_core::env::Env;
 use rondel_node::{TOKEN_FILE, files::write_private};
@@ -28,7 +29,7 @@ use std::{
     path::PathBuf,
     process::{ExitStatus, Stdio},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -158,10 +159,10 @@ impl Supervisor {
     /// No node returns a join token, or as [`Supervisor::start_all`].
     pub(super) async fn add(self: &Arc<Self>) -> anyhow::Result<String> {
         self.renew_token().await?;
-        let home = self.lock_layout().add()?;
+        let home = self.layout.lock().add()?;
         let node = Arc::new(Node::new(home));
         self.check_ports(std::slice::from_ref(&node))?;
-        self.lock_nodes().push(node.clone());
+        self.nodes.lock().push(node.clone());
         self.spawn(&node)?;
         self.ready(&node).await?;
         Ok(node.home.name.clone())
@@ -194,19 +195,11 @@ impl Supervisor {
     }
 
     fn layout(&self) -> Layout {
-        self.lock_layout().clone()
-    }
-
-    fn lock_layout(&self) -> MutexGuard<'_, Layout> {
-        self.layout.lock().unwrap_or_else(PoisonError::into_inner)
+        self.layout.lock().clone()
     }
 
     fn nodes(&self) -> Vec<Arc<Node>> {
-        self.lock_nodes().clone()
-    }
-
-    fn lock_nodes(&self) -> MutexGuard<'_, Vec<Arc<Node>>> {
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.nodes.lock().clone()
     }
 
     /// Stores the join token outside the data directories, so that a wiped node rejoins instead of bootstrapping
@@ -327,13 +320,13 @@ impl Supervisor {
             s3: node.home.s3.map(|at| at.to_string()),
             dynamodb: node.home.dynamodb.map(|at| at.to_string()),
         });
-        let s3_key = self.s3_key.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let s3_key = self.s3_key.lock().clone();
         ClusterFile { nodes: nodes.collect(), s3_key }
     }
 
     /// Adds the access key to `cluster.json`.
     pub(super) fn publish_s3_key(&self, key: S3Key) {
-        *self.s3_key.lock().unwrap_or_else(PoisonError::into_inner) = Some(key);
+        *self.s3_key.lock() = Some(key);
         self.publish();
     }
 
@@ -523,8 +516,8 @@ impl Supervisor {
             node.process.send_replace(Process::Ended { status });
         }
         if left {
-            self.lock_nodes().retain(|node| node.home.name != name);
-            if let Err(error) = self.lock_layout().note_left(name) {
+            self.nodes.lock().retain(|node| node.home.name != name);
+            if let Err(error) = self.layout.lock().note_left(name) {
                 self.output.note(message(&error));
             }
             self.publish();

@@ -2,6 +2,7 @@
 
 use crate::rt;
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use rondel_proto::riak::{
     Code, RiakError,
     messages::{
@@ -14,7 +15,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     ops::{Bound, ControlFlow},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
     thread::JoinHandle,
 };
 use tokio::{
@@ -83,59 +84,55 @@ impl TestServer {
 
     /// Refuses the puts, counted from 1, for which `rule` says so.
     pub(super) fn on_put(&self, rule: impl Fn(u64) -> ControlFlow<&'static str> + Send + 'static) {
-        self.lock().on_put = Some(Box::new(rule));
+        self.contents.lock().on_put = Some(Box::new(rule));
     }
 
     /// Applies the next `count` puts, but closes the connection instead of responding.
     pub(super) fn lose_answers_of_puts(&self, count: u64) {
-        self.lock().answers_to_lose = count;
+        self.contents.lock().answers_to_lose = count;
     }
 
     /// Makes the server refuse every get.
     pub(super) fn refuse_gets(&self) {
-        self.lock().refuses_gets = true;
+        self.contents.lock().refuses_gets = true;
     }
 
     /// Makes every listing of keys fail as it does without a quorum.
     pub(super) fn refuse_listings(&self) {
-        self.lock().refuses_listings = true;
+        self.contents.lock().refuses_listings = true;
     }
 
     /// Enables object streaming, and disconnects after `until` objects.
     pub(super) fn stream_objects(&self, until: usize) {
-        self.lock().streams = Some(until);
+        self.contents.lock().streams = Some(until);
     }
 
     /// Stores an object with the given siblings.
     pub(super) fn store(&self, bucket: &'static str, key: &'static str, values: &[&'static str]) {
         let contents =
             values.iter().map(|value| RpbContent { value: (*value).into(), ..RpbContent::default() });
-        self.lock().objects.insert((bucket.into(), key.into()), (1, contents.collect()));
+        self.contents.lock().objects.insert((bucket.into(), key.into()), (1, contents.collect()));
     }
 
     pub(super) fn count(&self) -> usize {
-        self.lock().objects.len()
+        self.contents.lock().objects.len()
     }
 
     /// The siblings of an object.
     pub(super) fn values(&self, bucket: &'static str, key: &'static str) -> Vec<String> {
-        let contents = self.lock();
+        let contents = self.contents.lock();
         let (_, siblings) = &contents.objects[&(bucket.into(), key.into())];
         siblings.iter().map(|content| String::from_utf8(content.value.to_vec()).unwrap()).collect()
     }
 
     /// The largest number of siblings of any object.
     pub(super) fn siblings_max(&self) -> usize {
-        self.lock().objects.values().map(|(_, siblings)| siblings.len()).max().unwrap_or(0)
+        self.contents.lock().objects.values().map(|(_, siblings)| siblings.len()).max().unwrap_or(0)
     }
 
     /// Returns the number of distinct request ids of the stored puts.
     pub(super) fn request_ids(&self) -> usize {
-        self.lock().done.len()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Contents> {
-        self.contents.lock().unwrap()
+        self.contents.lock().done.len()
     }
 }
 
@@ -164,7 +161,7 @@ async fn converse(mut stream: TcpStream, contents: &Mutex<Contents>) {
     let (mut received, mut out) = (BytesMut::new(), BytesMut::new());
     while stream.read_buf(&mut received).await.is_ok_and(|bytes| bytes > 0) {
         while let Some(frame) = pbc::take_frame(&mut received, 1 << 20).unwrap() {
-            if answer(&frame, &mut contents.lock().unwrap(), &mut out).is_break() {
+            if answer(&frame, &mut contents.lock(), &mut out).is_break() {
                 // Send the responses that precede the disconnect.
                 let _ = stream.write_all(&out).await;
                 return;

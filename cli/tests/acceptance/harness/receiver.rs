@@ -1,12 +1,13 @@
 //! A webhook receiver on the loopback interface.
 
 use super::json;
+use parking_lot::Mutex;
 use serde_json::Value;
 use std::{
     collections::BTreeMap,
     io::{self, BufRead as _, BufReader, Read, Write},
     net::TcpListener,
-    sync::{Arc, Mutex},
+    sync::Arc,
     thread,
 };
 use tokio_rustls::rustls::{
@@ -53,11 +54,11 @@ impl Receiver {
     }
 
     pub(crate) fn respond(&self, rule: Rule) {
-        self.0.lock().unwrap().0 = rule;
+        self.0.lock().0 = rule;
     }
 
     pub(crate) fn posts(&self) -> Vec<Post> {
-        self.0.lock().unwrap().1.clone()
+        self.0.lock().1.clone()
     }
 
     /// Returns the last accepted change of each key.
@@ -80,7 +81,7 @@ impl Receiver {
             stream.read_exact(&mut body).ok()?;
             let body = String::from_utf8(body).unwrap();
 
-            let (rule, posts) = &mut *self.0.lock().unwrap();
+            let (rule, posts) = &mut *self.0.lock();
             let status = rule(&body);
             posts.push(Post { connection, request_line, headers, body, status });
             if let Some(status) = status {

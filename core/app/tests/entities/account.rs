@@ -1,8 +1,9 @@
 //! The entity of these tests, whose turns follow a script, and the outside world that observes it.
 
+use parking_lot::{Mutex, MutexGuard};
 use rondel_core::prelude::*;
 use std::{
-    sync::{Arc, Mutex, MutexGuard, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -266,7 +267,7 @@ impl World {
 }
 
 pub(super) fn world(node: &Cluster) -> MutexGuard<'_, World> {
-    node.context::<Arc<Mutex<World>>>().lock().unwrap()
+    node.context::<Arc<Mutex<World>>>().lock()
 }
 
 pub(super) fn text(bytes: u32) -> String {

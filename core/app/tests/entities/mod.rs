@@ -16,6 +16,7 @@ mod timers;
 use account::{Account, AccountCalls as _, Rejected, Step, Step::*, WOKE, World, text};
 use futures_util::future::{LocalBoxFuture, join, join_all};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use parking_lot::{Mutex, MutexGuard};
 use rondel_core::{
     entity::{Call, Entities, Entity as _},
     node::Builder,
@@ -23,12 +24,7 @@ use rondel_core::{
     task::{TaskFilter, TaskStatus},
     testing::{Control, CrashMode, Shape, Sim, TestCluster},
 };
-use std::{
-    convert::identity,
-    fmt::Debug,
-    sync::{Arc, Mutex, MutexGuard},
-    time::Duration,
-};
+use std::{convert::identity, fmt::Debug, sync::Arc, time::Duration};
 
 /// Long enough for requests to reach their mailbox.
 const MOMENT: Duration = Duration::from_secs(1);
@@ -93,7 +89,7 @@ impl Bank {
     }
 
     fn world(&self) -> MutexGuard<'_, World> {
-        self.world.lock().unwrap()
+        self.world.lock()
     }
 
     fn host(&self, key: &str) -> u32 {

@@ -3,13 +3,13 @@
 //! The file is an array of slots. It is never synced, because the page cache outlives a process. Its content only feeds
 //! reports and delays, so a lost or damaged file does no harm.
 
-use super::{CallbackRecord, lock};
+use super::CallbackRecord;
+use parking_lot::Mutex;
 use std::{
     fs::{File, OpenOptions},
     io::{self, Read as _},
     os::unix::fs::{FileExt as _, OpenOptionsExt as _},
     path::Path,
-    sync::Mutex,
     time::{Duration, Instant},
 };
 
@@ -79,7 +79,7 @@ impl CallJournal {
     }
 
     pub(super) fn enter(&self, callback: &CallbackRecord, subject: &str) -> RecordedCall<'_> {
-        let mut taken = lock(&self.taken);
+        let mut taken = self.taken.lock();
         let index = taken.iter().position(|is_taken| !is_taken).unwrap_or_else(|| {
             taken.push(false);
             taken.len() - 1
@@ -132,7 +132,7 @@ impl CallJournal {
 impl Drop for RecordedCall<'_> {
     fn drop(&mut self) {
         _ = self.journal.write(self.journal.crashed.len() + self.index, FREE, []);
-        lock(&self.journal.taken)[self.index] = false;
+        self.journal.taken.lock()[self.index] = false;
     }
 }
 

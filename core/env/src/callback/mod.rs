@@ -15,6 +15,7 @@ pub use pool::callback_runtime;
 
 use crate::{BoxFuture, Env, panic_text, worker::shortened};
 use journal::CallJournal;
+use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
     future::poll_fn,
@@ -22,7 +23,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     task::Poll,
@@ -91,6 +92,9 @@ struct CallbackRecord {
     last_panic: Mutex<Option<String>>,
 }
 
+// The released API is unwind safe, which the locks of `parking_lot` are not.
+impl std::panic::RefUnwindSafe for CallbackRecord {}
+
 impl Env {
     /// Returns the boundary around the function `name` of `owner`. Operators see both names in logs and metrics.
     #[must_use]
@@ -107,13 +111,13 @@ impl Env {
                 last_panic: Mutex::default(),
             }))
         };
-        lock(&registry.callbacks).entry((owner, name)).or_insert_with(create).clone()
+        registry.callbacks.lock().entry((owner, name)).or_insert_with(create).clone()
     }
 
     /// Returns the callbacks that have panicked, blocked or crashed, sorted by name.
     #[must_use]
     pub fn callback_faults(&self) -> Vec<CallbackFaults> {
-        let callbacks = lock(&self.0.callbacks.callbacks);
+        let callbacks = self.0.callbacks.callbacks.lock();
         let faults = callbacks.values().map(Callback::faults);
         faults.filter(|faults| faults.panics + faults.blocks + faults.crashes > 0).collect()
     }
@@ -219,7 +223,7 @@ impl Callback {
         let record = &self.0;
         let message = shortened(text);
         record.panics.fetch_add(1, Relaxed);
-        *lock(&record.last_panic) = Some(message.clone());
+        *record.last_panic.lock() = Some(message.clone());
 
         tracing::error!(
             owner = record.owner,
@@ -239,11 +243,7 @@ impl Callback {
             panics: record.panics.load(Relaxed),
             blocks: record.blocks.load(Relaxed),
             crashes: record.journal.get().map_or(0, |journal| journal.crashes_of(record)),
-            last_panic: lock(&record.last_panic).clone(),
+            last_panic: record.last_panic.lock().clone(),
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

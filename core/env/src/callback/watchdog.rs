@@ -8,10 +8,11 @@
     reason = "the watchdog must run while all threads of a node are blocked"
 )]
 
-use super::{CallbackRecord, lock};
+use super::CallbackRecord;
+use parking_lot::Mutex;
 use std::{
     sync::{
-        Arc, Mutex, Once, Weak,
+        Arc, Once, Weak,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     thread,
@@ -30,7 +31,7 @@ static THREADS: Mutex<Vec<WatchedThread>> = Mutex::new(Vec::new());
 thread_local! {
     static CALLS: Arc<ThreadCalls> = {
         let calls = Arc::default();
-        lock(&THREADS).push(WatchedThread { calls: Arc::downgrade(&calls), sampled: IDLE, repeats: 0 });
+        THREADS.lock().push(WatchedThread { calls: Arc::downgrade(&calls), sampled: IDLE, repeats: 0 });
         calls
     };
 }
@@ -63,7 +64,7 @@ pub(super) fn register(callback: Weak<CallbackRecord>) -> u32 {
         }
     });
 
-    let mut callbacks = lock(&CALLBACKS);
+    let mut callbacks = CALLBACKS.lock();
     callbacks.push(callback);
     u32::try_from(callbacks.len()).unwrap_or(u32::MAX)
 }
@@ -90,7 +91,7 @@ fn watch() {
         thread::sleep(SAMPLE_EVERY);
         for call in sample() {
             let index = usize::try_from(call & u64::from(u32::MAX)).unwrap_or(0).wrapping_sub(1);
-            let Some(record) = lock(&CALLBACKS).get(index).and_then(Weak::upgrade) else { continue };
+            let Some(record) = CALLBACKS.lock().get(index).and_then(Weak::upgrade) else { continue };
 
             record.blocks.fetch_add(1, Relaxed);
             tracing::warn!(
@@ -105,7 +106,7 @@ fn watch() {
 /// Returns the calls that have just become blocked.
 fn sample() -> Vec<u64> {
     let mut blocked = Vec::new();
-    lock(&THREADS).retain_mut(|thread| {
+    THREADS.lock().retain_mut(|thread| {
         let Some(calls) = thread.calls.upgrade() else { return false };
         let current = calls.current.load(Relaxed);
         thread.repeats = if current == thread.sampled { thread.repeats.saturating_add(1) } else { 0 };

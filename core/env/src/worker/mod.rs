@@ -16,14 +16,9 @@ pub use status::{WorkerFailure, WorkerHealth, WorkerKind, WorkerStatus};
 
 use crate::{Backoff, BoxFuture, Env, TaskHandle};
 use futures_util::{FutureExt as _, future::BoxFuture as ScopedFuture};
+use parking_lot::{Mutex, MutexGuard};
 use status::WorkerRecord;
-use std::{
-    collections::BTreeMap,
-    fmt::Display,
-    panic::AssertUnwindSafe,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fmt::Display, panic::AssertUnwindSafe, time::Duration};
 use tokio::sync::watch;
 
 /// The longest pause before a restart. A run that has lasted this long resets the backoff.
@@ -92,7 +87,7 @@ impl Env {
     }
 
     fn worker_records(&self) -> MutexGuard<'_, BTreeMap<&'static str, WorkerRecord>> {
-        self.0.workers.records.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.workers.records.lock()
     }
 }
 

@@ -22,6 +22,7 @@ use crate::{
     store::{RowKey, Store, TableId},
 };
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rondel_proto::{
     Msg, Wire as _,
     id::{Hlc, Incarnation, NodeId, Position, StoreId},
@@ -31,7 +32,7 @@ use std::{
     fmt, io,
     net::SocketAddr,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 const IDENTITY: &str = "identity";
@@ -210,7 +211,7 @@ impl DataDir {
             return Ok(false);
         }
 
-        let mut boot = self.boot();
+        let mut boot = self.boot.lock();
         if let Some(path) = identity_path {
             Durable::create(self.disk(), &path, &self.identity)?;
         }
@@ -241,13 +242,13 @@ impl DataDir {
     /// Returns how many times the directory has been opened, including this time.
     #[must_use]
     pub fn boot_number(&self) -> u64 {
-        self.boot().1.number
+        self.boot.lock().1.number
     }
 
     /// Whether the directory was opened more than three times within an hour, including this time.
     #[must_use]
     pub fn started_often(&self) -> bool {
-        is_often(&self.boot().1.starts_ms)
+        is_often(&self.boot.lock().1.starts_ms)
     }
 
     /// Returns a random number that distinguishes this start from one of a cloned or rolled-back directory with the
@@ -273,7 +274,7 @@ impl DataDir {
     /// Returns the upper bound on the clock values that the node may have issued before this start, or zero if none.
     #[must_use]
     pub fn clock_bound(&self) -> Hlc {
-        self.boot().1.clock_bound
+        self.boot.lock().1.clock_bound
     }
 
     /// Durably records that the node is alive at `now`. The recorded time never decreases. Blocks on the disk.
@@ -335,7 +336,7 @@ impl DataDir {
     pub fn check_store(&self, mark: Option<&Bytes>) -> Result<StoreCheck, DataDirError> {
         let path = self.path.join(STORE_PREFIX);
         let Some(mark) = mark else {
-            return match self.boot().1.store_marked {
+            return match self.boot.lock().1.store_marked {
                 false => Ok(StoreCheck::Unmarked),
                 true => Err(DataDirError::StoreMissing { path: self.path.clone() }),
             };
@@ -347,13 +348,13 @@ impl DataDir {
             return Err(DataDirError::Mixed { path, found: mark.store, expected: self.identity.store });
         }
         // Until the directory has recorded the marking, a loss of the store would go unnoticed.
-        Ok(if self.boot().1.store_marked { StoreCheck::Ours } else { StoreCheck::Unmarked })
+        Ok(if self.boot.lock().1.store_marked { StoreCheck::Ours } else { StoreCheck::Unmarked })
     }
 
     /// Whether the directory has held a store. If so, a missing store was lost, and must not be replaced by a new one.
     #[must_use]
     pub fn holds_store(&self) -> bool {
-        self.boot().1.store_marked
+        self.boot.lock().1.store_marked
     }
 
     /// Durably records that the store is marked. From then on an unmarked store is refused. Blocks on the disk.
@@ -368,7 +369,7 @@ impl DataDir {
     /// promises and put old rows into a new cluster.
     #[must_use]
     pub fn took_part(&self) -> bool {
-        self.boot().1.took_part
+        self.boot.lock().1.took_part
     }
 
     /// Durably records that the directory holds consensus state. Blocks on the disk.
@@ -383,12 +384,12 @@ impl DataDir {
     #[doc(hidden)]
     pub fn release(&self) {
         // Hold the record's mutex, so that no write is in progress.
-        let _boot = self.boot();
-        self.lock.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let _boot = self.boot.lock();
+        self.lock.lock().take();
     }
 
     fn is_released(&self) -> bool {
-        self.lock.lock().unwrap_or_else(PoisonError::into_inner).is_none()
+        self.lock.lock().is_none()
     }
 
     /// Raises the boot number, so that the next start has a higher one than `number`. Blocks on the disk.
@@ -399,12 +400,8 @@ impl DataDir {
         self.change_boot(|boot| boot.number = boot.number.max(number))
     }
 
-    fn boot(&self) -> MutexGuard<'_, (Durable<Boot>, Boot)> {
-        self.boot.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn change_boot(&self, change: impl FnOnce(&mut Boot)) -> Result<(), DataDirError> {
-        let mut guard = self.boot();
+        let mut guard = self.boot.lock();
         let (file, boot) = &mut *guard;
         let mut next = boot.clone();
         change(&mut next);

@@ -1,13 +1,11 @@
 //! Anti-entropy status: the result of the last comparison of each partition, and requests for an immediate one.
 
 use crate::ring::Partition;
+use parking_lot::Mutex;
 use rondel_proto::id::NodeId;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Instant,
 };
 use tokio::sync::Notify;
@@ -38,7 +36,7 @@ pub struct Comparisons {
 impl Comparisons {
     /// Sets the comparisons to track, and drops the results of all others.
     pub(crate) fn expect(&self, all: &BTreeSet<Compared>) {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         known.retain(|of, _| all.contains(of));
         for of in all {
             known.entry(*of).or_default();
@@ -46,7 +44,7 @@ impl Comparisons {
     }
 
     pub(crate) fn note(&self, of: Compared, now: Instant, differing: usize) {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         let comparison = known.entry(of).or_default();
         comparison.differing = u32::try_from(differing).unwrap_or(u32::MAX);
         if differing == 0 {
@@ -66,12 +64,12 @@ impl Comparisons {
     }
 
     pub fn all(&self) -> BTreeMap<Compared, Comparison> {
-        self.known().clone()
+        self.known.lock().clone()
     }
 
     /// Requests an immediate comparison of one partition, or of all.
     pub fn ask(&self, partition: Option<u16>) {
-        let mut wanted = self.wanted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut wanted = self.wanted.lock();
         let same = wanted.is_none_or(|before| before == partition);
         *wanted = Some(partition.filter(|_| same));
         self.asked.notify_one();
@@ -79,10 +77,6 @@ impl Comparisons {
 
     /// Clears and returns the pending request: for one partition, or for all (`Some(None)`).
     pub(crate) fn take_asked(&self) -> Option<Option<u16>> {
-        self.wanted.lock().unwrap_or_else(PoisonError::into_inner).take()
-    }
-
-    fn known(&self) -> MutexGuard<'_, BTreeMap<Compared, Comparison>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.wanted.lock().take()
     }
 }

@@ -13,13 +13,11 @@ use crate::{
     store::{Lsn, StoreError},
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use parking_lot::{Mutex, MutexGuard};
 use rondel_proto::id::{NodeId, StoreId, Ver};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
 };
 
 #[derive(Debug, Default)]
@@ -108,7 +106,7 @@ impl Counts {
 impl GcProgress {
     /// Returns the counts that this node knows.
     pub fn counts(&self) -> Counts {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.counts.lock().clone()
     }
 
     /// Returns the counts to send to peers. This store's own is the durable one: otherwise a power failure could leave
@@ -131,7 +129,7 @@ impl GcProgress {
         change: impl FnOnce(&mut Counts),
         keep: impl FnOnce(&Counts) -> Result<Lsn, StoreError>,
     ) -> Result<Option<Lsn>, StoreError> {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         let before = counts.clone();
         change(&mut counts);
         (*counts != before).then(|| keep(&counts)).transpose()
@@ -167,13 +165,13 @@ impl GcProgress {
 
     /// Locks the batch counts of all stores.
     pub fn reached(&self) -> MutexGuard<'_, KnownBatchCounts> {
-        self.reached.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reached.lock()
     }
 
     /// Returns since when a partition has been at `ver`, and whether this `ver` is new. For a new or an outdated `ver`,
     /// the time is `now_ms`.
     pub(crate) fn slots_since(&self, partition: Partition, ver: Ver, now_ms: u64) -> (u64, bool) {
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         match slots.get(&partition) {
             Some((known, since_ms)) if *known == ver => (*since_ms, false),
             Some((known, _)) if *known > ver => (now_ms, false),
@@ -193,11 +191,11 @@ impl GcProgress {
     }
 
     pub fn set_others_in_stale_check(&self, others: BTreeSet<NodeId>) {
-        *self.others_at_gate.lock().unwrap_or_else(PoisonError::into_inner) = others;
+        *self.others_at_gate.lock() = others;
     }
 
     pub(crate) fn others_at_gate(&self) -> BTreeSet<NodeId> {
-        self.others_at_gate.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.others_at_gate.lock().clone()
     }
 
     pub(crate) fn removed(&self, items: u64) {
@@ -207,25 +205,25 @@ impl GcProgress {
     /// Records the result of a pass: the items that are still due, and the members that block them.
     pub(crate) fn pass_ends(&self, waiting: u64, held_up_by: Vec<NodeId>) {
         self.waiting.store(waiting, Relaxed);
-        *self.held_up_by.lock().unwrap_or_else(PoisonError::into_inner) = held_up_by;
+        *self.held_up_by.lock() = held_up_by;
     }
 
     pub fn longest_history(&self) -> MutexGuard<'_, Option<LongHistory>> {
-        self.longest_history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.longest_history.lock()
     }
 
     pub(crate) fn set_kept(&self, kept: BTreeMap<String, u64>) {
-        *self.kept.lock().unwrap_or_else(PoisonError::into_inner) = kept;
+        *self.kept.lock() = kept;
     }
 
     /// Returns, by link name, how many of the items that this node collects are blocked by a linked cluster.
     pub fn kept(&self) -> BTreeMap<String, u64> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.kept.lock().clone()
     }
 
     /// Returns the items removed since the node started, the items due, and the members that block them.
     pub fn figures(&self) -> (u64, u64, Vec<NodeId>) {
-        let held_up_by = self.held_up_by.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let held_up_by = self.held_up_by.lock().clone();
         (self.removed.load(Relaxed), self.waiting.load(Relaxed), held_up_by)
     }
 }

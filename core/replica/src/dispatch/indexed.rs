@@ -6,12 +6,13 @@ use crate::{
     vnode::{ErasedService, Storage, entries::Shards},
 };
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rondel_proto::id::Position;
 use std::{
     collections::BTreeSet,
     ops::RangeInclusive,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
@@ -84,12 +85,12 @@ impl IndexProgress {
     }
 
     pub(crate) fn peer_has_field(&self, service: usize, run: PeerRun, field: &Bytes) -> bool {
-        let fields = self.services[service].peer_fields.lock().unwrap_or_else(PoisonError::into_inner);
+        let fields = self.services[service].peer_fields.lock();
         fields.contains(&(run, field.clone()))
     }
 
     pub(crate) fn note_peer_field(&self, service: usize, run: PeerRun, field: &[u8]) {
-        let mut fields = self.services[service].peer_fields.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut fields = self.services[service].peer_fields.lock();
         if fields.len() >= PEER_FIELDS_MAX {
             fields.clear();
         }

@@ -2,10 +2,11 @@
 //! a write that does not fit or is lost is fetched when the clusters are next compared.
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -50,7 +51,7 @@ impl Live {
 
     /// Appends a write to every queue that has room.
     pub(crate) fn push(&self, now: Instant, (service, key, item): &LiveRow) {
-        let mut queues = self.queues();
+        let mut queues = self.queues.lock();
         queues.retain(|_, queue| now.saturating_duration_since(queue.asked_at) < WANTED_FOR);
         self.is_wanted.store(!queues.is_empty(), Ordering::Relaxed);
         let bytes = key.len() + item.len();
@@ -64,7 +65,7 @@ impl Live {
 
     /// Dequeues a link's writes, exceeding `bytes_max` by at most one row. Also returns the signal for further writes.
     pub(crate) fn take(&self, link: &str, now: Instant, bytes_max: usize) -> (Vec<LiveRow>, Arc<Notify>) {
-        let mut queues = self.queues();
+        let mut queues = self.queues.lock();
         self.is_wanted.store(true, Ordering::Relaxed);
         let queue = queues.entry(link.to_owned()).or_insert_with(|| Queue {
             rows: Default::default(),
@@ -80,10 +81,6 @@ impl Live {
             taken = queue.take_turn(now, bytes_max);
         }
         (taken, queue.news.clone())
-    }
-
-    fn queues(&self) -> MutexGuard<'_, BTreeMap<String, Queue>> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

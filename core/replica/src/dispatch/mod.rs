@@ -77,6 +77,7 @@ use crate::{
 use bytes::Bytes;
 use hint_holders::HintHolders;
 use overload::OverloadState;
+use parking_lot::Mutex;
 use request_trace::{CallTarget, PendingCall};
 use rondel_proto::{
     frame::{Head, flags},
@@ -86,7 +87,7 @@ use rondel_transport::score::Score;
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -292,13 +293,13 @@ impl Shared {
     }
 
     pub fn peers(&self) -> Arc<BTreeMap<NodeId, PeerStatus>> {
-        self.peers.statuses.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.peers.statuses.read().clone()
     }
 
     /// Returns the peers that may hold hints, by owner. The index is never older than an earlier result of
     /// [`Shared::peers`].
     pub(crate) fn hint_holders(&self) -> Arc<HintHolders> {
-        self.peers.hint_holders.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.peers.hint_holders.read().clone()
     }
 
     /// Replaces the peer statuses. Wakes hinted handoff if a peer has come up or restarted.
@@ -306,11 +307,8 @@ impl Shared {
         let is_owed = peers.values().any(|peer| peer.hinted_nodes().any(|node| node == self.me));
         self.handoff.has_hints_on_peers.store(is_owed, Ordering::Relaxed);
         let holders = Arc::new(HintHolders::new(&peers, self.env.now()));
-        *self.peers.hint_holders.write().unwrap_or_else(PoisonError::into_inner) = holders;
-        let before = std::mem::replace(
-            &mut *self.peers.statuses.write().unwrap_or_else(PoisonError::into_inner),
-            Arc::new(peers),
-        );
+        *self.peers.hint_holders.write() = holders;
+        let before = std::mem::replace(&mut *self.peers.statuses.write(), Arc::new(peers));
         let was_since =
             |node: &NodeId| before.get(node).filter(|peer| peer.up).and_then(|peer| peer.up_since);
         let peers = self.peers();
@@ -354,7 +352,7 @@ impl Shared {
 
     /// A random number below `bound`.
     pub fn random_below(&self, bound: u64) -> u64 {
-        self.rng.lock().unwrap_or_else(PoisonError::into_inner).below(bound)
+        self.rng.lock().below(bound)
     }
 
     /// Returns a new id for a request that has none.

@@ -1,9 +1,7 @@
 //! The state behind the priorities of ownership handoff: whose turn it is to fetch, and whether slots are streaming out.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::{Duration, Instant},
-};
+use parking_lot::Mutex;
+use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// What a node's transfers and its cleanup know of each other.
@@ -29,7 +27,7 @@ impl Pacing {
     /// Records that this node has sent `bytes` of a moving slot in one slice.
     pub(crate) fn note_sent(&self, bytes: usize, now: Instant) {
         if bytes >= STREAMED_BYTES_MIN {
-            let mut outflow = self.outflow.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut outflow = self.outflow.lock();
             let began = outflow.filter(|it| it.goes_on(now)).map_or(now, |it| it.began);
             *outflow = Some(Outflow { began, last: now });
         }
@@ -37,7 +35,7 @@ impl Pacing {
 
     /// Whether outgoing slots go before stray replica cleanup.
     pub(crate) fn has_priority(&self, now: Instant) -> bool {
-        let outflow = *self.outflow.lock().unwrap_or_else(PoisonError::into_inner);
+        let outflow = *self.outflow.lock();
         outflow.is_some_and(|it| it.goes_on(now) && now < it.began + CLEANUP_DELAY_MAX)
     }
 }

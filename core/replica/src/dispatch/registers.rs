@@ -10,13 +10,14 @@ use crate::{
     store::RowKey,
 };
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rondel_proto::{Wire as _, id::NodeId};
 use rustc_hash::{FxBuildHasher, FxHashMap};
 use std::{
     collections::{BTreeSet, VecDeque, hash_map::Entry},
     hash::BuildHasher as _,
     sync::{
-        Mutex, MutexGuard, OnceLock, PoisonError,
+        OnceLock,
         atomic::{AtomicU16, AtomicU64, Ordering::SeqCst},
     },
     time::Instant,
@@ -184,7 +185,7 @@ impl RegisterState {
     /// # Errors
     /// The operation's responder, if the queue is full.
     pub(crate) fn enqueue(&self, at: RowKey, queued: QueuedOperation) -> Result<bool, ReplyTo> {
-        match lock(&self.queues).entry(at) {
+        match self.queues.lock().entry(at) {
             Entry::Occupied(queue) if queue.get().len() >= QUEUED_MAX => return Err(queued.reply),
             Entry::Occupied(mut queue) => queue.get_mut().push_back(queued),
             Entry::Vacant(vacant) => {
@@ -197,7 +198,7 @@ impl RegisterState {
 
     /// Takes the operations for a key's next round. If there are none, the key's task must end.
     pub(crate) fn next_batch(&self, at: &RowKey) -> Vec<QueuedOperation> {
-        let mut queues = lock(&self.queues);
+        let mut queues = self.queues.lock();
         let Some(queue) = queues.get_mut(at).filter(|queue| !queue.is_empty()) else {
             queues.remove(at);
             return Vec::new();
@@ -207,60 +208,60 @@ impl RegisterState {
     }
 
     pub(crate) fn is_silent(&self, node: NodeId, now: Instant) -> bool {
-        lock(&self.silent).get(&node).is_some_and(|until| now < *until)
+        self.silent.lock().get(&node).is_some_and(|until| now < *until)
     }
 
     /// Avoids a coordinator until the given time, or with `None` no longer.
     pub(crate) fn set_silent(&self, node: NodeId, until: Option<Instant>) {
         match until {
-            Some(until) => lock(&self.silent).insert(node, until),
-            None => lock(&self.silent).remove(&node),
+            Some(until) => self.silent.lock().insert(node, until),
+            None => self.silent.lock().remove(&node),
         };
     }
 
     pub(crate) fn note_corrupt(&self, at: RowKey) {
-        let corrupt = &mut lock(&self.repairs).corrupt;
+        let corrupt = &mut self.repairs.lock().corrupt;
         if corrupt.len() < CORRUPT_MAX {
             corrupt.insert(at);
         }
     }
 
     pub fn note_repaired(&self, at: &RowKey) {
-        lock(&self.repairs).corrupt.remove(at);
+        self.repairs.lock().corrupt.remove(at);
     }
 
     pub fn corrupt(&self) -> BTreeSet<RowKey> {
-        lock(&self.repairs).corrupt.clone()
+        self.repairs.lock().corrupt.clone()
     }
 
     pub fn unrepairable(&self) -> Vec<u16> {
-        lock(&self.repairs).unrepairable.clone()
+        self.repairs.lock().unrepairable.clone()
     }
 
     pub fn set_unrepairable(&self, partitions: Vec<u16>) {
-        lock(&self.repairs).unrepairable = partitions;
+        self.repairs.lock().unrepairable = partitions;
     }
 
     pub fn lost_majorities(&self) -> Vec<u16> {
-        lock(&self.repairs).lost_majorities.clone()
+        self.repairs.lock().lost_majorities.clone()
     }
 
     pub fn set_lost_majorities(&self, partitions: Vec<u16>) {
-        lock(&self.repairs).lost_majorities = partitions;
+        self.repairs.lock().lost_majorities = partitions;
     }
 
     pub fn accept_loss(&self, partitions: &[u16]) {
-        lock(&self.repairs).accepted_losses.extend(partitions);
+        self.repairs.lock().accepted_losses.extend(partitions);
     }
 
     pub fn is_loss_accepted(&self, partition: Partition) -> bool {
-        let repairs = lock(&self.repairs);
+        let repairs = self.repairs.lock();
         repairs.bits == Some(partition.bits()) && repairs.accepted_losses.contains(&partition.index())
     }
 
     /// Forgets all partition indexes if the ring's size has changed. An operator must then accept a loss again.
     pub fn follow_ring(&self, bits: Bits) {
-        let mut repairs = lock(&self.repairs);
+        let mut repairs = self.repairs.lock();
         if repairs.bits.replace(bits).is_some_and(|known| known != bits) {
             *repairs = Repairs {
                 bits: Some(bits),
@@ -272,10 +273,6 @@ impl RegisterState {
 
     /// Ends the permission for partitions that need no rebuild, so that it does not cover a later loss.
     pub fn retain_accepted_losses(&self, needs_rebuild: &BTreeSet<u16>) {
-        lock(&self.repairs).accepted_losses.retain(|partition| needs_rebuild.contains(partition));
+        self.repairs.lock().accepted_losses.retain(|partition| needs_rebuild.contains(partition));
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -9,10 +9,11 @@ use crate::{
     reply::{FailureCode, Outcome, ReplyTo},
 };
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rondel_proto::id::{NodeId, Position};
 use smallvec::SmallVec;
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -23,6 +24,10 @@ tokio::task_local! {
 /// The timings of one request, for `Operator::explain`. The default records nothing.
 #[derive(Debug, Clone, Default)]
 pub struct RequestTrace(Option<Arc<Mutex<Timeline>>>);
+
+// The released API is unwind safe, which the locks of `parking_lot` are not.
+impl std::panic::RefUnwindSafe for RequestTrace {}
+impl std::panic::UnwindSafe for RequestTrace {}
 
 #[derive(Debug, Clone, Default)]
 pub struct Timeline {
@@ -82,7 +87,7 @@ impl RequestTrace {
         let output = wait.await;
 
         if let Some(timeline) = current() {
-            let mut timeline = lock(&timeline);
+            let mut timeline = timeline.lock();
             timeline.queued = timeline.queued.max(env.now().saturating_duration_since(began));
         }
         output
@@ -90,7 +95,7 @@ impl RequestTrace {
 
     #[doc(hidden)]
     pub fn timeline(&self) -> Timeline {
-        self.0.as_ref().map(|timeline| lock(timeline).clone()).unwrap_or_default()
+        self.0.as_ref().map(|timeline| timeline.lock().clone()).unwrap_or_default()
     }
 }
 
@@ -120,12 +125,12 @@ impl PendingCall {
     pub(crate) fn begin(node: NodeId, describe: impl FnOnce() -> (CallTarget, Instant)) -> Option<Self> {
         let timeline = current()?;
         let (target, sent) = describe();
-        let index = lock(&timeline).add(Call { node, target, sent, took: None, failure: None });
+        let index = timeline.lock().add(Call { node, target, sent, took: None, failure: None });
         Some(Self { timeline, index })
     }
 
     pub(crate) fn end(self, now: Instant, outcome: &Outcome) {
-        let mut timeline = lock(&self.timeline);
+        let mut timeline = self.timeline.lock();
         timeline.in_flight -= 1;
         if timeline.in_flight == 0 {
             timeline.called_for = timeline.calling(now);
@@ -168,10 +173,6 @@ impl Shared {
 
 fn current() -> Option<Arc<Mutex<Timeline>>> {
     CURRENT.try_with(|trace| trace.0.clone()).ok().flatten()
-}
-
-fn lock(timeline: &Mutex<Timeline>) -> MutexGuard<'_, Timeline> {
-    timeline.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A request with more calls, such as a batch or an upload, keeps the slowest.

@@ -7,8 +7,9 @@ use crate::{
     reply::Failure,
 };
 use bytes::Bytes;
+use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 /// The most batches that a node runs for other nodes at once. Further ones are refused as overload.
@@ -65,18 +66,18 @@ impl Stages {
     }
 
     pub(crate) fn register(&self, id: StageId, run: Arc<StageFn>) {
-        self.registered.write().unwrap_or_else(PoisonError::into_inner).insert(id, run);
+        self.registered.write().insert(id, run);
     }
 
     pub(crate) fn get(&self, id: StageId) -> Option<Arc<StageFn>> {
-        self.registered.read().unwrap_or_else(PoisonError::into_inner).get(&id).cloned()
+        self.registered.read().get(&id).cloned()
     }
 
     pub(crate) fn register_responder(&self, id: StageId, respond: Arc<ResponderFn>) {
-        self.responders.write().unwrap_or_else(PoisonError::into_inner).insert(id, respond);
+        self.responders.write().insert(id, respond);
     }
 
     pub(crate) fn responder(&self, id: StageId) -> Option<Arc<ResponderFn>> {
-        self.responders.read().unwrap_or_else(PoisonError::into_inner).get(&id).cloned()
+        self.responders.read().get(&id).cloned()
     }
 }

@@ -14,13 +14,14 @@ use crate::{
     vnode::{HintLedger, MissedWrites, Uptime},
 };
 use dashmap::DashMap;
+use parking_lot::{Mutex, RwLock};
 use rondel_proto::id::{NodeId, Position};
 use rustc_hash::FxBuildHasher;
 use std::{
     collections::BTreeMap,
     ops::RangeInclusive,
     sync::{
-        Arc, Mutex, RwLock,
+        Arc,
         atomic::{AtomicBool, AtomicU64},
     },
     time::{Duration, Instant},

@@ -9,11 +9,12 @@ use crate::vnode::{
     notify::audience::{GONE, NAMED_BYTES_MAX, NAMED_COST_BYTES, UNKNOWN, Written},
 };
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rondel_proto::id::NodeId;
 use rustc_hash::FxHashMap;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 use tokio::sync::{Notify, Semaphore, watch};
 
@@ -108,7 +109,7 @@ impl Default for Watches {
 impl Followed {
     /// Starts a read and returns its number. The read covers all earlier notifications.
     pub(crate) fn begin_read(&self) -> u64 {
-        let mut heard = self.heard();
+        let mut heard = self.heard.lock();
         heard.reads += 1;
         heard.found = None;
         heard.unseen.clear();
@@ -117,24 +118,24 @@ impl Followed {
 
     /// Records the digest that the last read found; `None` if the key is absent.
     pub(crate) fn end_read(&self, digest: Option<Digest>) {
-        let (mut heard, digest) = (self.heard(), digest.map_or(GONE, |digest| digest.0));
+        let (mut heard, digest) = (self.heard.lock(), digest.map_or(GONE, |digest| digest.0));
         heard.found = Some(digest);
         heard.unseen.remove(&digest);
     }
 
     /// Records that the last read failed. The follower is not woken, because an immediate retry may fail too.
     pub(crate) fn fail_read(&self) {
-        self.heard().unseen.insert(UNKNOWN);
+        self.heard.lock().unseen.insert(UNKNOWN);
     }
 
     /// The number of the last read that has begun.
     pub(crate) fn last_read(&self) -> u64 {
-        self.heard().reads
+        self.heard.lock().reads
     }
 
     /// Whether a replica may have something that no read has found.
     pub(crate) fn is_due(&self) -> bool {
-        !self.heard().unseen.is_empty()
+        !self.heard.lock().unseen.is_empty()
     }
 
     /// Forces another read, regardless of notifications.
@@ -144,7 +145,7 @@ impl Followed {
 
     /// Handles a notification that a replica now has this digest.
     fn hear(&self, digest: u64) {
-        let mut heard = self.heard();
+        let mut heard = self.heard.lock();
         if heard.found == Some(digest) {
             return;
         }
@@ -155,17 +156,13 @@ impl Followed {
         drop(heard);
         self.news.notify_one();
     }
-
-    fn heard(&self) -> MutexGuard<'_, FollowerState> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Watches {
     /// Returns the key's follower, a receiver for its values, and whether it is new, in which case the caller must
     /// start its task. Returns `None` if too many keys are watched.
     pub(crate) fn follow(&self, what: &What) -> Option<(Arc<Followed>, watch::Receiver<WatchedValue>, bool)> {
-        let mut watched = self.lock();
+        let mut watched = self.state.lock();
         if let Some(followed) = watched.followers.get(what) {
             return Some((followed.clone(), followed.shown.subscribe(), false));
         }
@@ -188,7 +185,7 @@ impl Watches {
 
     /// Ends a follower; with `if_unwatched`, only if it has no watchers. Returns whether it has ended.
     pub(crate) fn end(&self, what: &What, followed: &Arc<Followed>, if_unwatched: bool) -> bool {
-        let mut watched = self.lock();
+        let mut watched = self.state.lock();
         if if_unwatched && followed.shown.receiver_count() > 0 {
             return false;
         }
@@ -201,7 +198,7 @@ impl Watches {
 
     /// Subscribes a follower at a node. Returns whether the node is new, in which case the caller must start its task.
     pub(crate) fn enter(&self, teller: Teller, followed: &Arc<Followed>) -> bool {
-        let mut watched = self.lock();
+        let mut watched = self.state.lock();
         let is_new = !watched.tellers.contains_key(&teller);
         let told = watched.tellers.entry(teller).or_default();
         told.followers.insert(followed.number, followed.clone());
@@ -212,7 +209,7 @@ impl Watches {
 
     /// Cancels a follower's subscription at a node.
     pub(crate) fn leave(&self, teller: Teller, followed: &Followed) {
-        if let Some(told) = self.lock().tellers.get_mut(&teller)
+        if let Some(told) = self.state.lock().tellers.get_mut(&teller)
             && told.followers.remove(&followed.number).is_some()
         {
             told.more.remove(&followed.number);
@@ -224,7 +221,7 @@ impl Watches {
 
     /// Whether all these nodes have confirmed the follower's subscription.
     pub(crate) fn is_told_by(&self, tellers: impl Iterator<Item = Teller>, followed: &Followed) -> bool {
-        let watched = self.lock();
+        let watched = self.state.lock();
         let number = followed.number;
         let mut tellers = tellers.map(|teller| watched.tellers.get(&teller));
         tellers.all(|told| {
@@ -234,7 +231,7 @@ impl Watches {
 
     /// Returns the next action for a node's task. A node without subscriptions is removed.
     pub(crate) fn due(&self, teller: Teller) -> Due {
-        let mut watched = self.lock();
+        let mut watched = self.state.lock();
         let Some(told) = watched.tellers.get_mut(&teller) else { return Due::End };
         if !told.more.is_empty() || !told.less.is_empty() {
             let mut bytes = 0;
@@ -258,7 +255,7 @@ impl Watches {
     /// Records that a node has confirmed these subscriptions. The keys are read again, because earlier writes are not
     /// notified.
     pub(crate) fn knows(&self, teller: Teller, numbers: &[u64]) {
-        if let Some(told) = self.lock().tellers.get_mut(&teller) {
+        if let Some(told) = self.state.lock().tellers.get_mut(&teller) {
             numbers.iter().for_each(|number| _ = told.more.remove(number));
             let followers = numbers.iter().filter_map(|number| told.followers.get(number));
             followers.for_each(|followed| followed.must_be_read());
@@ -267,7 +264,7 @@ impl Watches {
 
     /// Handles a node's change notifications.
     pub(crate) fn tell(&self, teller: Teller, written: &[Written]) {
-        let watched = self.lock();
+        let watched = self.state.lock();
         let Some(told) = watched.tellers.get(&teller) else { return };
         for (number, digest) in written {
             if let Some(followed) = told.followers.get(number) {
@@ -278,7 +275,7 @@ impl Watches {
 
     /// Resubscribes and rereads all keys at a node that may have lost subscriptions or notifications.
     pub(crate) fn lose(&self, teller: Teller) {
-        let mut watched = self.lock();
+        let mut watched = self.state.lock();
         let Some(told) = watched.tellers.get_mut(&teller) else { return };
         told.less.clear();
         for (number, followed) in &told.followers {
@@ -290,11 +287,7 @@ impl Watches {
 
     /// How many keys are followed.
     pub fn count(&self) -> usize {
-        self.lock().followers.len()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Watched> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().followers.len()
     }
 }
 

@@ -19,7 +19,7 @@ use rondel_proto::{
 use std::{
     collections::BTreeMap,
     mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -56,12 +56,12 @@ pub(crate) struct WriteBatch {
 impl Shared {
     /// Whether batches have lately been answered in time.
     pub(crate) fn may_batch(&self, now: Instant) -> bool {
-        lock(&self.requests.batch_timed_out_at).is_none_or(|at| now >= at + PAUSE_AFTER_TIMEOUT)
+        self.requests.batch_timed_out_at.lock().is_none_or(|at| now >= at + PAUSE_AFTER_TIMEOUT)
     }
 
     /// Sends an item to the other owners of its key with the next batch.
     pub(crate) fn replicate_in_batch(self: &Arc<Self>, write: BatchedWrite) {
-        let mut batch = lock(&self.requests.write_batch);
+        let mut batch = self.requests.write_batch.lock();
         batch.bytes += write.at.key.len() + write.item.len();
         batch.writes.push(write);
 
@@ -71,7 +71,7 @@ impl Shared {
             let shared = self.clone();
             self.env.spawn("write-batch", async move {
                 shared.env.sleep(LINGER).await;
-                let batch = mem::take(&mut *lock(&shared.requests.write_batch));
+                let batch = mem::take(&mut *shared.requests.write_batch.lock());
                 batch.send(shared).await;
             });
         }
@@ -93,7 +93,7 @@ impl WriteBatch {
 
         let replies = join_all(requests).await;
         if replies.iter().any(|(_, reply)| reply.is_empty()) && shared.env.now() >= deadline {
-            *lock(&shared.requests.batch_timed_out_at) = Some(deadline);
+            *shared.requests.batch_timed_out_at.lock() = Some(deadline);
         }
 
         let mut durable_slots = vec![0; self.writes.len()];
@@ -195,8 +195,4 @@ fn take_entry(entries: &mut Bytes, template: Head) -> Option<(Head, Bytes, Bytes
     // A row keeps its key, and a slice would pin the whole message.
     let key = Bytes::copy_from_slice(&entries.split_to(key_bytes));
     Some((Head { position, ver, slots, ..template }, key, entries.split_to(body_bytes)))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

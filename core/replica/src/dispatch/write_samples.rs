@@ -15,11 +15,12 @@ use crate::{
     staleness::{Arrival, Lag, Sample, Selection, Summary},
     vnode::{CONTROL, load::hot_keys::one_in, service_code, time::stamp::stamp_of},
 };
+use parking_lot::Mutex;
 use rondel_proto::{Message, Msg, Wire, frame::Head, id::NodeId, message};
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -106,7 +107,7 @@ impl WriteSamples {
         };
         // Replay a copy, since a finishing write takes the lock on a lane or a connection's task.
         let samples: Vec<Sample> =
-            lock(&self.kept).iter().filter(is_selected).map(|kept| kept.sample.clone()).collect();
+            self.kept.lock().iter().filter(is_selected).map(|kept| kept.sample.clone()).collect();
         Summary::of(selection, &samples)
     }
 }
@@ -167,7 +168,7 @@ impl WriteTrace {
     /// that has asked for it, so sampling never changes what a quorum counts.
     pub(crate) fn observe(self: &Arc<Self>, ask: &Ask, mut reply: ReplyTo) -> ReplyTo {
         let request = {
-            let mut progress = lock(&self.progress);
+            let mut progress = self.progress.lock();
             progress.is_hinted |= ask.stand_in != 0;
             progress.requests.push(Request {
                 node: ask.node,
@@ -196,14 +197,14 @@ impl WriteTrace {
 
     /// Records that the update has produced an item.
     pub(crate) fn replicated(&self) {
-        lock(&self.progress).is_replicated = true;
+        self.progress.lock().is_replicated = true;
     }
 
     /// Records that the coordinator has counted a durable acknowledgement, which meets some W, and asks the owners that
     /// may lack the write for their time. `request` counts the calls of [`WriteTrace::observe`] from zero.
     pub(crate) fn counted(self: &Arc<Self>, shared: &Shared, request: usize, reply: &[u8]) {
         let (now, mut asked) = (self.elapsed(), Vec::new());
-        let mut progress = lock(&self.progress);
+        let mut progress = self.progress.lock();
         if let Some(request) = progress.requests.get_mut(request) {
             (request.durable, request.readable_us) = (Some(now), stamp_of(reply));
         }
@@ -224,7 +225,7 @@ impl WriteTrace {
         let trace = self.clone();
         let reply = ReplyTo::new(move |outcome: Outcome| {
             let Some(time) = outcome.ok().and_then(|body| Msg::<u64>::from_bytes(body).ok()) else { return };
-            let mut progress = lock(&trace.progress);
+            let mut progress = trace.progress.lock();
             let read = &mut progress.requests[request].clock_reads[read];
             read.answer = Some((time.to_owned(), trace.elapsed().saturating_sub(read.sent)));
         });
@@ -234,7 +235,7 @@ impl WriteTrace {
 
     /// Records the arrival of a replica's acknowledgement, from memory or from disk.
     fn acknowledged(&self, request: usize) {
-        if let Some(request) = lock(&self.progress).requests.get_mut(request) {
+        if let Some(request) = self.progress.lock().requests.get_mut(request) {
             request.in_memory.get_or_insert(self.elapsed());
         }
     }
@@ -246,7 +247,7 @@ impl WriteTrace {
 
 impl Drop for WriteTrace {
     fn drop(&mut self) {
-        let Progress { is_replicated, is_hinted, requests } = std::mem::take(&mut *lock(&self.progress));
+        let Progress { is_replicated, is_hinted, requests } = std::mem::take(&mut *self.progress.lock());
         if !is_replicated {
             return;
         }
@@ -255,7 +256,7 @@ impl Drop for WriteTrace {
         let arrivals: Option<Vec<Arrival>> = owners().map(Request::arrival).collect();
         let arrivals = arrivals.filter(|_| (0..self.n.min(16)).all(is_asked_once)).unwrap_or_default();
         let sample = Sample { weight: self.weight as f64, arrivals, is_hinted };
-        let mut kept = lock(&self.kept);
+        let mut kept = self.kept.lock();
         if kept.len() == SAMPLES_MAX {
             kept.pop_front();
         }
@@ -270,8 +271,4 @@ impl Drop for WriteTrace {
 
 fn truncated(key: &[u8]) -> &[u8] {
     &key[..key.len().min(PREFIX_BYTES_MAX)]
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,10 +3,8 @@
 use super::SharedRecorder;
 use crate::env::{Env, WorkerHealth};
 use metrics::{Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use parking_lot::Mutex;
+use std::{collections::BTreeMap, sync::Arc};
 
 const HEALTHY: &str = "rondel_core_worker_healthy";
 const PANICS: &str = "rondel_core_worker_panics_total";
@@ -39,7 +37,7 @@ impl WorkerMetrics {
     }
 
     pub fn publish(&self, env: &Env) {
-        let mut healthy = self.healthy.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut healthy = self.healthy.lock();
         metrics::with_local_recorder(&*self.recorder, || {
             for worker in env.workers() {
                 let gauge =

@@ -1,11 +1,12 @@
 //! The overdue copies of writes, by peer. A peer that has many gets hints instead of a longer queue.
 
 use crate::dispatch::SizeClass;
+use parking_lot::Mutex;
 use rondel_proto::id::NodeId;
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
@@ -34,7 +35,7 @@ pub(crate) struct OverdueCopy {
 impl PeerBacklogs {
     pub(crate) fn add(self: &Arc<Self>, peer: NodeId, class: SizeClass, weight: u32) -> OverdueCopy {
         let copy = OverdueCopy { backlogs: self.clone(), path: (peer, class), weight: weight.into() };
-        let mut weights = self.weights();
+        let mut weights = self.weights.lock();
         *weights.entry(copy.path).or_default() += copy.weight;
         self.has_any.store(true, Relaxed);
         copy
@@ -42,17 +43,13 @@ impl PeerBacklogs {
 
     pub(crate) fn has_backlog(&self, peer: NodeId, class: SizeClass) -> bool {
         self.has_any.load(Relaxed)
-            && self.weights().get(&(peer, class)).is_some_and(|weight| *weight >= BACKLOG_WEIGHT)
-    }
-
-    fn weights(&self) -> MutexGuard<'_, BTreeMap<Path, u64>> {
-        self.weights.lock().unwrap_or_else(PoisonError::into_inner)
+            && self.weights.lock().get(&(peer, class)).is_some_and(|weight| *weight >= BACKLOG_WEIGHT)
     }
 }
 
 impl Drop for OverdueCopy {
     fn drop(&mut self) {
-        let mut weights = self.backlogs.weights();
+        let mut weights = self.backlogs.weights.lock();
         let weight = weights.entry(self.path).or_default();
         *weight -= self.weight;
         if *weight == 0 {

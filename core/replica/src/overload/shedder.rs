@@ -5,9 +5,9 @@
 //!
 //! Requests are counted in cohorts of a quarter of a second, so admission reads no clock.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::{
     collections::VecDeque,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -112,7 +112,7 @@ impl LoadShedder {
     }
 
     fn load(&self) -> MutexGuard<'_, Load> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

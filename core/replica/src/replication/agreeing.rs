@@ -23,11 +23,12 @@ use crate::{
     vnode::{Digest, service::items_table},
 };
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use rondel_proto::{Message as _, Msg, Wire as _, id::Lineage};
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -53,7 +54,7 @@ pub struct LinkConnections {
 
 impl LinkConnections {
     fn other(&self, shared: &Arc<Shared>, secret: &JoinSecret) -> Arc<LinkClient> {
-        let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut others = self.others.lock();
         others.entry(secret.hash()).or_insert_with(|| Arc::new(LinkClient::new(shared, secret))).clone()
     }
 
@@ -67,10 +68,7 @@ impl LinkConnections {
         let mut family = PeerClusters { before: asked.to_vec(), asked: Vec::new(), others: Vec::new() };
         let links = linked(topology);
         let secrets: Vec<[u8; 32]> = links.iter().map(|link| link.secret.hash()).collect();
-        self.others
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .retain(|secret, _| secrets.contains(secret));
+        self.others.lock().retain(|secret, _| secrets.contains(secret));
         if !links.is_empty() && !asked.contains(&topology.lineage) {
             family.before.push(topology.lineage);
         }

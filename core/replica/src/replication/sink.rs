@@ -36,6 +36,7 @@ use crate::{
 };
 use bytes::{Buf as _, Bytes};
 use futures_util::{StreamExt, future::join_all, stream};
+use parking_lot::Mutex;
 use rondel_proto::{
     Message as _, Msg, Wire as _,
     frame::{Head, flags},
@@ -47,7 +48,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -189,7 +190,7 @@ impl LinkClient {
     }
 
     fn visit(&self, addr: SocketAddr, fingerprint: [u8; 32]) -> Arc<Visit> {
-        let mut visits = lock(&self.visits);
+        let mut visits = self.visits.lock();
         visits.retain(|_, visit| !visit.has_ended());
         let visit = || Arc::new(self.shared.bulk.visit(addr, fingerprint));
         visits.entry(fingerprint).or_insert_with(visit).clone()
@@ -292,13 +293,13 @@ impl LinkSink {
 
     /// Records zero lag for a link without inbound replication.
     pub fn report_no_inbound(&self) {
-        let mut tally = lock(&self.tally);
+        let mut tally = self.tally.lock();
         (tally.whole_at, tally.error) = (Some(self.other.shared.env.now()), None);
     }
 
     /// Returns the remote cluster's nodes, as last reported.
     pub(super) fn doors(&self) -> Vec<LinkEndpoint> {
-        lock(&self.memory).doors.clone()
+        self.memory.lock().doors.clone()
     }
 
     /// Compares the ranges of which this node is first owner, and fetches missing rows. Returns whether all were equal.
@@ -306,20 +307,20 @@ impl LinkSink {
         let shared = self.other.shared.clone();
         let began = shared.env.now();
         let before = {
-            let mut memory = lock(&self.memory);
+            let mut memory = self.memory.lock();
             memory.differences.begin_round(began);
             memory.doors = map.doors.clone();
             memory.has_differed = false;
             memory.before.take()
         };
-        let rows_before = lock(&self.tally).compared_rows;
+        let rows_before = self.tally.lock().compared_rows;
         let (pieces, error) = pieces(&shared, topology, map);
         let of_doors = pieces.iter().filter_map(|(door, pieces)| {
             Some(self.compare_all(topology, map.doors.get(usize::from(*door))?, pieces))
         });
         let failures = join_all(of_doors).await.into_iter().filter_map(Result::err);
         let error = failures.map(|failure| failure.to_string()).next().or(error);
-        let (mut tally, mut memory) = (lock(&self.tally), lock(&self.memory));
+        let (mut tally, mut memory) = (self.tally.lock(), self.memory.lock());
         tally.is_copying = tally.compared_rows > rows_before;
         if error.is_none() {
             tally.whole_at = memory.differences.whole_at(before.or(tally.whole_at));
@@ -377,7 +378,7 @@ impl LinkSink {
         let cells: Vec<CellRange> = cells.collect();
         let (mut cells, _) = self.differing(topology, door, service, &cells).await?;
         let left_out = || Err(Failure::because(FailureCode::NotReady, LEFT_OUT));
-        let are_left_out = lock(&self.memory).differences.keep_suspects(service, &mut cells);
+        let are_left_out = self.memory.lock().differences.keep_suspects(service, &mut cells);
         let mut outcome = if are_left_out { left_out() } else { Ok(()) };
         for range in joined(&cells) {
             let began = self.other.shared.env.now();
@@ -401,7 +402,7 @@ impl LinkSink {
             }
             let here = cells.iter().filter(|(cell, _)| (range.first..=range.last).contains(&cell.first));
             let looked = [began, self.other.shared.env.now()];
-            lock(&self.memory).differences.looked_through(service, here, brought, looked);
+            self.memory.lock().differences.looked_through(service, here, brought, looked);
         }
         outcome
     }
@@ -424,7 +425,7 @@ impl LinkSink {
             LinkAnswer::Done => return Ok((Vec::new(), ours.contains(&None))),
             _ => return Err(unexpected_reply()),
         };
-        lock(&self.memory).has_differed = true;
+        self.memory.lock().has_differed = true;
         let (mut differing, mut unknown) = (Vec::new(), false);
         for ((range, theirs), ours) in of.iter().zip(theirs).zip(ours) {
             match (ours, theirs) {
@@ -484,7 +485,7 @@ impl LinkSink {
             let page =
                 self.bring_all(topology, service, rows, until, |travels| travels.compared, here).await?;
             if page.rows > 0 {
-                let mut tally = lock(&self.tally);
+                let mut tally = self.tally.lock();
                 tally.compared_rows += page.rows as u64;
                 tally.is_copying = true;
             }
@@ -503,7 +504,7 @@ impl LinkSink {
         }
 
         {
-            let mut tally = lock(&self.tally);
+            let mut tally = self.tally.lock();
             tally.is_copying = true;
             tally.error = None;
         }
@@ -538,7 +539,7 @@ impl LinkSink {
         let rows = written.iter().flatten().filter(|digest| !held(**digest)).count();
         shared.metrics.linked_rows.increment(rows as u64);
         shared.metrics.linked_bytes.increment(bytes);
-        let mut tally = lock(&self.tally);
+        let mut tally = self.tally.lock();
         tally.rows += rows as u64;
         tally.bytes += bytes;
         Ok(Brought { rows, is_whole: written.iter().all(Option::is_some) })
@@ -662,10 +663,6 @@ async fn bring(
         Some((_, outcome)) => outcome.clone().map(Some),
         None => Ok(None),
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Whether a map has a valid partition count and one entry per partition.

@@ -36,6 +36,7 @@ use crate::{
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use page::parse;
+use parking_lot::Mutex;
 use plan::ScanPlan;
 use rondel_proto::{
     frame::{Head, flags},
@@ -43,7 +44,7 @@ use rondel_proto::{
 };
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 use tokio::sync::mpsc;
@@ -306,7 +307,7 @@ impl Scan {
     /// Waits for a newer topology, and returns whether it has arrived.
     async fn follow(&self, partition: Partition, ver: Ver) -> bool {
         let until = self.shared.env.now() + PAGE_DEADLINE;
-        let ahead = self.ahead.lock().unwrap_or_else(PoisonError::into_inner).unwrap_or(self.shared.me);
+        let ahead = self.ahead.lock().unwrap_or(self.shared.me);
         self.shared.newer(partition, ver, ahead, until).await.is_some()
     }
 
@@ -374,7 +375,7 @@ impl Scan {
         sender: &mpsc::Sender<RawPage>,
     ) {
         let Some((partition, failure)) = found else { return };
-        let is_new = self.incomplete.lock().unwrap_or_else(PoisonError::into_inner).insert(n);
+        let is_new = self.incomplete.lock().insert(n);
 
         if is_new && !(self.plan.may_omit)(n) {
             let _ = sender.send(Err(RequestError::Uncovered { partition: partition.index(), failure })).await;
@@ -388,7 +389,7 @@ impl Scan {
     /// Returns the node's current topology, unless a resolved fork has made the ring smaller: its partitions would overlap
     /// the ranges that are done.
     fn topology(&self) -> Arc<Topology> {
-        let mut known = self.topology.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.topology.lock();
         if let Some(now) = self.shared.topology().filter(|now| now.placement().bits >= known.placement().bits)
         {
             *known = now;
@@ -524,7 +525,7 @@ impl Scan {
         let outgoing = Outgoing { head, key, body: body.freeze(), deadline };
         let outcome = self.shared.ask(node, self.service, outgoing).await;
         if outcome.as_ref().err().and_then(newer_ver).is_some() {
-            *self.ahead.lock().unwrap_or_else(PoisonError::into_inner) = Some(node);
+            *self.ahead.lock() = Some(node);
         }
         parse(outcome?)
     }

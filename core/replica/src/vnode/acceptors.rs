@@ -11,13 +11,14 @@ use crate::{
     topology::Topology,
 };
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use rondel_proto::id::{NodeId, Position};
 use rustc_hash::FxHashMap;
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicBool, AtomicU32, Ordering::SeqCst},
     },
 };
@@ -109,7 +110,7 @@ pub(crate) enum Abstention {
 
 impl PartitionAcceptor {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Acceptor> {
-        lock(&self.state)
+        self.state.lock()
     }
 }
 
@@ -157,10 +158,8 @@ impl Acceptors {
 
     pub(crate) fn of(&self, service: &ErasedService, partition: Partition) -> Arc<PartitionAcceptor> {
         let key = (service.code, partition.first());
-        let known = self.partitions.read().unwrap_or_else(PoisonError::into_inner).get(&key).cloned();
-        known.unwrap_or_else(|| {
-            self.partitions.write().unwrap_or_else(PoisonError::into_inner).entry(key).or_default().clone()
-        })
+        let known = self.partitions.read().get(&key).cloned();
+        known.unwrap_or_else(|| self.partitions.write().entry(key).or_default().clone())
     }
 
     pub(super) fn begin_write(&self, at: &RowKey) -> UnsyncedRow {
@@ -195,7 +194,7 @@ impl Acceptors {
         if !self.needs_vouchers.load(SeqCst) {
             return true;
         }
-        let vouchers = lock(&self.vouchers);
+        let vouchers = self.vouchers.lock();
         let is_vouched = |n| {
             Quorums::new(topology.slots(partition), n)
                 .can_promise(|node| node == topology.me().node || vouchers.contains(&node))
@@ -214,7 +213,7 @@ impl Acceptors {
         if !self.is_verified(topology, partition, 0) {
             return all;
         }
-        let lost = self.lost_registers(&lock(&self.losses), partition);
+        let lost = self.lost_registers(&self.losses.lock(), partition);
         match lost {
             Some(keys) => RowKey::intersection(&keys, &all),
             None => all,
@@ -223,7 +222,7 @@ impl Acceptors {
 
     /// Returns the key ranges of a partition's lost registers, if nothing else is lost there.
     pub(crate) fn lost_blocks(&self, partition: Partition) -> Option<Vec<Range<RowKey>>> {
-        self.lost_registers(&lock(&self.losses), partition).filter(|keys| !keys.is_empty())
+        self.lost_registers(&self.losses.lock(), partition).filter(|keys| !keys.is_empty())
     }
 
     /// Returns the lost registers of a partition, or `None` if they are unknown or the bounds are lost too.
@@ -252,7 +251,7 @@ impl Acceptors {
         if !self.needs_vouchers.load(SeqCst) {
             return;
         }
-        lock(&self.vouchers).clone_from(members);
+        self.vouchers.lock().clone_from(members);
         if topology.members.keys().all(|node| *node == topology.me().node || members.contains(node)) {
             self.needs_vouchers.store(false, SeqCst);
         }
@@ -261,7 +260,7 @@ impl Acceptors {
     /// Whether this node has lost registers of a partition and has not rebuilt them.
     pub fn is_lost(&self, partition: Partition) -> bool {
         // The lost ranges come first: a partition is marked before they are cleared.
-        let is_marked = || self.has_losses.load(SeqCst) && lock(&self.losses).overlaps(partition);
+        let is_marked = || self.has_losses.load(SeqCst) && self.losses.lock().overlaps(partition);
         self.has_gap(partition) || is_marked()
     }
 
@@ -272,7 +271,7 @@ impl Acceptors {
 
     /// Like [`Acceptors::mark_lost`], for those of the partitions whose registers a lost range affects.
     pub(crate) fn mark_gaps(&self, partitions: &[Partition]) -> Result<(), StoreError> {
-        let mut losses = lock(&self.losses);
+        let mut losses = self.losses.lock();
         let mut markers = Vec::new();
         for partition in partitions.iter().copied().filter(|partition| self.has_gap(*partition)) {
             let keys = self.lost_registers(&losses, partition);
@@ -284,7 +283,7 @@ impl Acceptors {
 
     /// Marks partitions as lost. The markers are durable with the next batch that the caller waits for.
     pub fn mark_lost(&self, partitions: &[Partition]) -> Result<(), StoreError> {
-        let mut losses = lock(&self.losses);
+        let mut losses = self.losses.lock();
         let markers = self.mark(&mut losses, partitions.iter().copied());
         self.store.apply(markers).map(drop)
     }
@@ -303,7 +302,7 @@ impl Acceptors {
 
     /// Replaces each marker that is no partition of the ring `bits` by those that it overlaps, as new losses.
     pub fn align(&self, bits: Bits) -> Result<(), StoreError> {
-        let mut losses = lock(&self.losses);
+        let mut losses = self.losses.lock();
         let is_misaligned = |first: &Position, marker: &mut Marker| {
             Partition::of(*first, bits).positions() != (*first..=marker.last)
         };
@@ -325,7 +324,7 @@ impl Acceptors {
 
     /// Returns the first positions of the marked ranges, each with the number of its latest loss.
     pub fn marked(&self) -> BTreeMap<Position, u64> {
-        lock(&self.losses).marked.iter().map(|(first, marker)| (*first, marker.loss)).collect()
+        self.losses.lock().marked.iter().map(|(first, marker)| (*first, marker.loss)).collect()
     }
 
     /// Removes a partition's marker, unless it covers more than the partition, or there has been a loss after the one
@@ -333,7 +332,7 @@ impl Acceptors {
     pub async fn clear(&self, partition: Partition, loss: u64) -> Result<(), StoreError> {
         let first = partition.first();
         let removed = {
-            let mut losses = lock(&self.losses);
+            let mut losses = self.losses.lock();
             if !losses.marked.get(&first).is_some_and(|it| it.loss == loss && it.last <= partition.last()) {
                 return Ok(());
             }
@@ -408,8 +407,4 @@ pub async fn read_table(store: &dyn Store, table: TableId) -> Result<Vec<(RowKey
             return Ok(rows);
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

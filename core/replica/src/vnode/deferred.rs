@@ -4,11 +4,12 @@ use crate::{
     env::{BoxFuture, Callback, Env},
     reply::{Outcome, ReplyTo},
 };
+use parking_lot::Mutex;
 use std::{
     any::Any,
     collections::BTreeMap,
     fmt,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Instant,
 };
 
@@ -28,6 +29,9 @@ pub trait DeferredReply<T> {
 
 /// Work whose reply is encoded. The mutex only keeps a handler's context `Sync`.
 pub struct Deferred(Mutex<Work>);
+
+// The released API is unwind safe, which the locks of `parking_lot` are not.
+impl std::panic::RefUnwindSafe for Deferred {}
 
 impl Deferred {
     /// `work` must run the application's code behind the callback, and end at the deadline.
@@ -66,7 +70,7 @@ impl DeferredWork {
 
     /// Whether a handler must not run, because too much of its earlier work is unfinished.
     pub(crate) fn is_full(&self, handler: HandlerId) -> bool {
-        self.running().get(&handler).is_some_and(|count| *count >= RUNNING_MAX)
+        self.running.lock().get(&handler).is_some_and(|count| *count >= RUNNING_MAX)
     }
 
     /// Runs `work` until `deadline`, and sends its result to `reply`.
@@ -80,23 +84,19 @@ impl DeferredWork {
     ) {
         // A dropped responder tells the caller that the outcome is unknown.
         let Some(node) = self.node.get().and_then(|node| node()) else { return };
-        *self.running().entry(handler).or_default() += 1;
+        *self.running.lock().entry(handler).or_default() += 1;
         let running = Running(self.clone(), handler);
 
-        let work = work.0.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let work = work.0.into_inner();
         env.spawn("later", async move {
             reply.send(work(node, callback, deadline).await);
             drop(running);
         });
     }
-
-    fn running(&self) -> MutexGuard<'_, BTreeMap<HandlerId, usize>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.0.running().entry(self.1).and_modify(|count| *count -= 1);
+        self.0.running.lock().entry(self.1).and_modify(|count| *count -= 1);
     }
 }

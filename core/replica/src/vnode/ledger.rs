@@ -10,13 +10,11 @@ use crate::{
     ring::{Arcs, Bits, Partition},
     topology::Topology,
 };
+use parking_lot::{Mutex, MutexGuard};
 use rondel_proto::id::NodeId;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 /// A partition and a slot number.
@@ -95,7 +93,7 @@ impl SlotHints {
 impl HintLedger {
     /// Records a new hint. `is_shared` means that the same write may also be hinted for another slot.
     pub(crate) fn written(&self, slot: SlotOf, is_shared: bool) {
-        let mut counts = self.lock();
+        let mut counts = self.counts.lock();
         if is_shared {
             counts.shared.insert(slot.0);
         }
@@ -105,7 +103,7 @@ impl HintLedger {
 
     /// Records the hints for a slot that were found at startup.
     pub(crate) fn found(&self, slot: SlotOf, hints: u64) {
-        let mut counts = self.lock();
+        let mut counts = self.counts.lock();
         counts.kept.entry(slot).or_default().left += hints;
         // It is unknown whether these hints belong to the same writes, so assume that they do.
         if counts.has_several_slots(slot.0) {
@@ -117,7 +115,7 @@ impl HintLedger {
 
     /// Records a write that these nodes are slow to acknowledge, and that may become a hint.
     pub(crate) fn owe(&self, nodes: &[NodeId]) {
-        let mut counts = self.lock();
+        let mut counts = self.counts.lock();
         for node in nodes {
             *counts.owed.entry(*node).or_default() += 1;
         }
@@ -125,7 +123,7 @@ impl HintLedger {
 
     /// Reverses [`HintLedger::owe`] once the write has arrived or become a hint.
     pub(crate) fn owe_no_more(&self, nodes: &[NodeId]) {
-        let mut counts = self.lock();
+        let mut counts = self.counts.lock();
         for node in nodes {
             let left = counts.owed.get(node).map_or(0, |owed| owed.saturating_sub(1));
             if left == 0 {
@@ -138,7 +136,7 @@ impl HintLedger {
 
     /// Replaces the counts of a service that owns its state. Returns whether the nodes that have hints have changed.
     pub(crate) fn set_state_hints(&self, service: usize, by_node: BTreeMap<NodeId, u64>) -> bool {
-        let mut counts = self.lock();
+        let mut counts = self.counts.lock();
         let held = counts.of_state.entry(service).or_default();
         let has_other_nodes = !held.keys().eq(by_node.keys());
         *held = by_node;
@@ -147,7 +145,7 @@ impl HintLedger {
 
     /// Starts a walk over the hints of these slots.
     pub(crate) fn walk_begins(&self, slots: impl IntoIterator<Item = SlotOf>) {
-        let mut counts = self.lock();
+        let mut counts = self.counts.lock();
         for slot in slots {
             counts.kept.entry(slot).or_default().written_in_walk = Some(0);
         }
@@ -155,7 +153,7 @@ impl HintLedger {
 
     /// Ends a slot's walk with `left` hints remaining. Hints written during the walk are added, and so may count twice.
     pub(crate) fn walk_ends(&self, slot: SlotOf, left: u64) {
-        let mut counts = self.lock();
+        let mut counts = self.counts.lock();
         let written = counts.kept.get_mut(&slot).and_then(|kept| kept.written_in_walk.take()).unwrap_or(0);
         counts.kept.insert(slot, SlotHints { left, written, written_in_walk: None });
         self.tidy_up(counts, slot);
@@ -163,7 +161,7 @@ impl HintLedger {
 
     /// Aborts a slot's walk, and keeps the previous count.
     pub(crate) fn walk_fails(&self, slot: SlotOf) {
-        let mut counts = self.lock();
+        let mut counts = self.counts.lock();
         if let Some(kept) = counts.kept.get_mut(&slot) {
             kept.written_in_walk = None;
         }
@@ -183,7 +181,7 @@ impl HintLedger {
     /// Moves the entries of other ring sizes to the partitions of the ring `bits`, so that their walks can begin. Each
     /// child gets an equal share of its parent's hints, and at least one. An entry that is being walked stays.
     pub(crate) fn align(&self, bits: Bits) {
-        let mut counts = self.lock();
+        let mut counts = self.counts.lock();
         if counts.ring_sizes().all(|size| size == bits) {
             return;
         }
@@ -203,23 +201,23 @@ impl HintLedger {
 
     /// Returns whether no hints are known.
     pub fn is_empty(&self) -> bool {
-        !self.is_any.load(Ordering::Acquire) || self.lock().kept.values().all(|kept| kept.count() == 0)
+        !self.is_any.load(Ordering::Acquire) || self.counts.lock().kept.values().all(|kept| kept.count() == 0)
     }
 
     /// Returns whether there are hints for any slot in the bit mask `slots`.
     pub(crate) fn has_for(&self, partition: Partition, slots: u16) -> bool {
-        self.is_any.load(Ordering::Acquire) && self.lock().slots_of(partition) & slots != 0
+        self.is_any.load(Ordering::Acquire) && self.counts.lock().slots_of(partition) & slots != 0
     }
 
     /// Returns the slots that have hints.
     pub(crate) fn slots(&self) -> Vec<SlotOf> {
-        let counts = self.lock();
+        let counts = self.counts.lock();
         counts.kept.iter().filter(|(_, kept)| kept.count() > 0).map(|(slot, _)| *slot).collect()
     }
 
     /// Returns an upper bound of the hints for each node, including writes that may still become hints.
     pub fn by_node(&self, topology: &Topology) -> BTreeMap<NodeId, u64> {
-        let counts = self.lock();
+        let counts = self.counts.lock();
         let mut nodes = counts.owed.clone();
         for (node, count) in counts.of_state.values().flatten() {
             *nodes.entry(*node).or_default() += count;
@@ -231,7 +229,7 @@ impl HintLedger {
     /// Returns the ring ranges with hints, by target node.
     pub(crate) fn arcs_by_node(&self, topology: &Topology) -> BTreeMap<NodeId, Arcs> {
         let mut nodes: BTreeMap<NodeId, Arcs> = BTreeMap::new();
-        for_whom(&self.lock(), topology, |node, partition, _| {
+        for_whom(&self.counts.lock(), topology, |node, partition, _| {
             nodes.entry(node).or_default().add(Arcs::of(partition))
         });
         nodes
@@ -240,17 +238,13 @@ impl HintLedger {
     /// Returns the ring ranges in which one write may be hinted for several slots.
     pub(crate) fn shared(&self, topology: &Topology) -> Arcs {
         let (bits, mut arcs) = (topology.placement().bits, Arcs::NONE);
-        let counts = self.lock();
+        let counts = self.counts.lock();
         counts
             .shared
             .iter()
             .flat_map(|partition| partition.overlapping(bits))
             .for_each(|it| arcs.add(Arcs::of(it)));
         arcs
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Counts> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -304,13 +298,13 @@ mod tests {
         ledger.written((p(1), 0), true);
         ledger.written((p(1), 1), true);
         ledger.align(low.bits());
-        assert_eq!(ledger.lock().shared, BTreeSet::from([low, high]));
+        assert_eq!(ledger.counts.lock().shared, BTreeSet::from([low, high]));
     }
 
     #[test]
     fn a_walk_corrects_the_count_of_its_slot_and_misses_nothing_that_is_written_meanwhile() {
         let ledger = HintLedger::default();
-        let count = |slot: SlotOf| ledger.lock().kept.get(&slot).map_or(0, SlotHints::count);
+        let count = |slot: SlotOf| ledger.counts.lock().kept.get(&slot).map_or(0, SlotHints::count);
         for slot in [(p(1), 0), (p(1), 0), (p(1), 1), (p(2), 0)] {
             ledger.written(slot, false);
         }
@@ -333,7 +327,7 @@ mod tests {
     #[test]
     fn that_a_write_is_kept_for_several_slots_is_known_until_only_one_is_left() {
         let ledger = HintLedger::default();
-        let shared = || ledger.lock().shared.iter().copied().collect::<Vec<_>>();
+        let shared = || ledger.counts.lock().shared.iter().copied().collect::<Vec<_>>();
         ledger.written((p(1), 0), false);
         ledger.written((p(1), 1), false);
         assert!(shared().is_empty(), "each write is kept for one slot");

@@ -10,18 +10,18 @@ mod state;
 
 use super::{
     clock::Clock,
-    lock,
     process::Process,
     trace::{Event, Trace},
 };
 use mount::Mount;
+use parking_lot::Mutex;
 use rondel_env::Rng;
 use state::{DiskState, Snapshot};
 use std::{
     fmt,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -82,6 +82,9 @@ struct Inner {
     real: Mutex<Option<tempfile::TempDir>>,
 }
 
+// The released API is unwind safe, which the locks of `parking_lot` are not.
+impl std::panic::RefUnwindSafe for Inner {}
+
 impl SimDisk {
     pub(super) fn new(node: u32, rng: Rng, clock: Arc<Clock>, trace: Arc<Trace>) -> Self {
         Self(Arc::new(Inner {
@@ -96,42 +99,42 @@ impl SimDisk {
 
     /// Sets the probability (0 to 1) that a modifying operation fails with `EIO`.
     pub fn set_write_error_chance(&self, chance: f64) {
-        lock(&self.0.state).faults.write_error_chance = chance;
+        self.0.state.lock().faults.write_error_chance = chance;
     }
 
     /// Sets the probability (0 to 1) that a read fails with `EIO`.
     pub fn set_read_error_chance(&self, chance: f64) {
-        lock(&self.0.state).faults.read_error_chance = chance;
+        self.0.state.lock().faults.read_error_chance = chance;
     }
 
     /// Makes opening files fail with `EMFILE`, as for a process that has too many of them open.
     pub fn set_refuse_open(&self, refuse: bool) {
-        lock(&self.0.state).faults.refuse_open = refuse;
+        self.0.state.lock().faults.refuse_open = refuse;
     }
 
     /// Sets the capacity in bytes (default 1 TiB). Writes beyond it fail with `StorageFull`, but removal still works.
     pub fn set_capacity(&self, bytes: u64) {
-        lock(&self.0.state).faults.capacity = bytes;
+        self.0.state.lock().faults.capacity = bytes;
     }
 
     /// Multiplies the latency of all operations by `factor`.
     pub fn set_slowness(&self, factor: f64) {
-        lock(&self.0.state).faults.slowness = factor;
+        self.0.state.lock().faults.slowness = factor;
     }
 
     /// Makes each further sync hang for `delay`, as on a detached network volume.
     pub fn set_sync_delay(&self, delay: std::time::Duration) {
-        lock(&self.0.state).faults.sync_delay = delay;
+        self.0.state.lock().faults.sync_delay = delay;
     }
 
     /// Makes each further read of a file hang for `delay`.
     pub fn set_read_delay(&self, delay: std::time::Duration) {
-        lock(&self.0.state).faults.read_delay = delay;
+        self.0.state.lock().faults.read_delay = delay;
     }
 
     /// Makes syncs succeed without effect, like a faulty disk controller. A sound durability test must then fail.
     pub fn set_ignore_sync(&self, ignore: bool) {
-        lock(&self.0.state).faults.ignore_sync = ignore;
+        self.0.state.lock().faults.ignore_sync = ignore;
     }
 
     /// Flips one bit in a random used page. Returns the file and offset, or `None` if the disk is empty.
@@ -143,7 +146,7 @@ impl SimDisk {
     /// As [`SimDisk::flip_bit`], in one of the files whose path passes the filter.
     #[must_use]
     pub fn flip_bit_where(&self, filter: impl Fn(&Path) -> bool) -> Option<(PathBuf, u64)> {
-        let flipped = lock(&self.0.state).flip_bit(filter);
+        let flipped = self.0.state.lock().flip_bit(filter);
         self.fault("flip bit", flipped.as_ref().map_or(0, |(_, offset)| *offset));
         flipped
     }
@@ -151,7 +154,7 @@ impl SimDisk {
     /// Flips one bit in each occurrence of `bytes` (at least eight) in the files that pass `filter`. Returns the number
     /// of occurrences.
     pub fn flip_bits_of(&self, bytes: &[u8], filter: impl Fn(&Path) -> bool) -> usize {
-        let flipped = lock(&self.0.state).flip_bits_of(bytes, filter);
+        let flipped = self.0.state.lock().flip_bits_of(bytes, filter);
         self.fault("flip bits", flipped as u64);
         flipped
     }
@@ -159,7 +162,7 @@ impl SimDisk {
     /// Returns the path and contents of each file that passes `filter`. Takes no virtual time, and ignores faults.
     #[must_use]
     pub fn read_files(&self, filter: impl Fn(&Path) -> bool) -> Vec<(PathBuf, Vec<u8>)> {
-        lock(&self.0.state).read_files(filter)
+        self.0.state.lock().read_files(filter)
     }
 
     /// Flips one bit of the byte at `offset` of a file.
@@ -167,26 +170,26 @@ impl SimDisk {
     /// # Panics
     /// If there is no such byte.
     pub fn flip_bit_at(&self, path: &Path, offset: u64) {
-        lock(&self.0.state).flip_bit_at(path, usize::try_from(offset).expect("the file is in memory"));
+        self.0.state.lock().flip_bit_at(path, usize::try_from(offset).expect("the file is in memory"));
         self.fault("flip bit", offset);
     }
 
     /// Damages the files that pass `filter`, and returns their paths.
     pub fn spoil(&self, how: Spoil, filter: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
-        let spoilt = lock(&self.0.state).spoil(how, filter);
+        let spoilt = self.0.state.lock().spoil(how, filter);
         self.fault("spoil", spoilt.len() as u64);
         spoilt
     }
 
     /// Deletes a directory with everything in it, like `rm -r`. Open handles keep working.
     pub fn remove_directory(&self, directory: &Path) {
-        lock(&self.0.state).remove_directory(directory);
+        self.0.state.lock().remove_directory(directory);
         self.fault("remove directory", 0);
     }
 
     /// Makes reads of the files that pass `filter` fail with `EIO`, like bad sectors. Returns their paths.
     pub fn wear_out(&self, filter: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
-        let worn = lock(&self.0.state).wear_out(filter);
+        let worn = self.0.state.lock().wear_out(filter);
         self.fault("wear out", worn.len() as u64);
         worn
     }
@@ -195,14 +198,14 @@ impl SimDisk {
     /// write of a whole 4 KiB page heals that page.
     pub fn break_unit(&self, path: &Path, offset: usize, unit_bytes: usize) {
         let start = offset - offset % unit_bytes;
-        lock(&self.0.state).break_pages(path, start..start + unit_bytes);
+        self.0.state.lock().break_pages(path, start..start + unit_bytes);
         self.fault("break unit", unit_bytes as u64);
     }
 
     /// Takes a snapshot that includes unsynced changes, as after a clean shutdown.
     #[must_use]
     pub fn snapshot(&self) -> DiskImage {
-        DiskImage(lock(&self.0.state).snapshot())
+        DiskImage(self.0.state.lock().snapshot())
     }
 
     /// Restores a snapshot of this disk (a rollback) or of another (a cloned machine).
@@ -210,52 +213,52 @@ impl SimDisk {
     /// Stop the machine first, unless the test swaps the disk under a running process. Open files that the snapshot
     /// lacks then fail with `EIO`.
     pub fn restore(&self, image: &DiskImage) {
-        lock(&self.0.state).restore(&image.0);
+        self.0.state.lock().restore(&image.0);
         self.fault("restore", 0);
     }
 
     /// Removes everything. Files that a running process has open fail with `EIO` from then on.
     pub fn wipe(&self) {
-        lock(&self.0.state).wipe();
-        *lock(&self.0.real) = None;
+        self.0.state.lock().wipe();
+        *self.0.real.lock() = None;
         self.fault("wipe", 0);
     }
 
     /// Returns a hash of all durable names and contents.
     #[must_use]
     pub fn image_hash(&self) -> [u8; 32] {
-        *lock(&self.0.state).hash().as_bytes()
+        *self.0.state.lock().hash().as_bytes()
     }
 
     /// Returns the number of modifying operations so far, as counted by
     /// [`Control::cut_power_after`](super::Control::cut_power_after).
     #[must_use]
     pub fn operations(&self) -> u64 {
-        lock(&self.0.state).operations
+        self.0.state.lock().operations
     }
 
     /// Returns the bytes that processes have read from files so far.
     #[must_use]
     pub fn read_bytes(&self) -> u64 {
-        lock(&self.0.state).read_bytes
+        self.0.state.lock().read_bytes
     }
 
     /// Returns the bytes that processes have written to files so far.
     #[must_use]
     pub fn written_bytes(&self) -> u64 {
-        lock(&self.0.state).written_bytes
+        self.0.state.lock().written_bytes
     }
 
     /// Syncs so far, of files and of directories.
     #[must_use]
     pub fn syncs(&self) -> u64 {
-        lock(&self.0.state).syncs
+        self.0.state.lock().syncs
     }
 
     /// Returns the number of changes that a power cut could lose.
     #[must_use]
     pub fn unsynced(&self) -> usize {
-        lock(&self.0.state).pending()
+        self.0.state.lock().pending()
     }
 
     /// The disk as a process sees it.
@@ -264,7 +267,7 @@ impl SimDisk {
     }
 
     pub(super) fn cut_after(&self, operations: u64, mode: CrashMode) {
-        lock(&self.0.state).faults.cut_after = Some((operations, mode));
+        self.0.state.lock().faults.cut_after = Some((operations, mode));
     }
 
     pub(super) fn is_cut(&self) -> bool {
@@ -273,12 +276,12 @@ impl SimDisk {
 
     /// Returns the mode of a power cut that occurred during an operation and has not been completed yet.
     pub(super) fn cut_mode(&self) -> Option<CrashMode> {
-        lock(&self.0.state).off
+        self.0.state.lock().off
     }
 
     /// Simulates a power cycle.
     pub(super) fn crash(&self, mode: CrashMode) {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         let unsynced = state.pending() as u64;
         state.crash(mode);
         drop(state);
@@ -288,7 +291,7 @@ impl SimDisk {
 
     /// Releases the locks of a dead process.
     pub(super) fn release(&self, process: u64) {
-        lock(&self.0.state).locks.retain(|_, owner| *owner != process);
+        self.0.state.lock().locks.retain(|_, owner| *owner != process);
     }
 
     fn fault(&self, fault: &'static str, amount: u64) {

@@ -7,12 +7,13 @@ use super::{
     SimDisk,
     state::{DiskState, Refusal},
 };
-use crate::{lock, process::Process, trace::Event};
+use crate::{process::Process, trace::Event};
+use parking_lot::MutexGuard;
 use rondel_env::{Disk, File};
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, MutexGuard, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -61,7 +62,7 @@ impl Mount {
 
     fn state(&self) -> io::Result<MutexGuard<'_, DiskState>> {
         match self.process.is_alive() {
-            true => Ok(lock(&self.disk.0.state)),
+            true => Ok(self.disk.0.state.lock()),
             false => Err(io::Error::other("the process has been killed")),
         }
     }
@@ -124,7 +125,7 @@ impl Disk for Mount {
     fn real_directory(&self, path: &Path) -> io::Result<PathBuf> {
         // A killed process must not touch the files of the next.
         drop(self.state()?);
-        let mut real = lock(&self.disk.0.real);
+        let mut real = self.disk.0.real.lock();
         let root = match real.take() {
             Some(root) => root,
             None => tempfile::tempdir()?,
@@ -196,7 +197,7 @@ struct Guard {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        let mut state = lock(&self.mount.disk.0.state);
+        let mut state = self.mount.disk.0.state.lock();
         // A killed process has already lost its lock, and another process may hold it now.
         if state.locks.get(&self.path) == Some(&self.mount.process.id) {
             state.locks.remove(&self.path);

@@ -1,11 +1,12 @@
 //! Tasks, time and faults of nodes.
 
+use parking_lot::Mutex;
 use rondel_sim::Sim;
 use std::{
     future::{Future as _, poll_fn},
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     task::Poll,
@@ -183,7 +184,7 @@ fn a_paused_node_does_nothing_and_its_timers_are_late() {
     env.spawn("ticker", async move {
         loop {
             inner.sleep(Duration::from_secs(1)).await;
-            log.lock().unwrap().push(control.elapsed().as_millis());
+            log.lock().push(control.elapsed().as_millis());
         }
     });
     sim.run_for(Duration::from_millis(2500));
@@ -191,7 +192,7 @@ fn a_paused_node_does_nothing_and_its_timers_are_late() {
     sim.run_for(Duration::from_secs(3));
     sim.resume(0);
     sim.run_for(Duration::from_millis(2100));
-    assert_eq!(*ticks.lock().unwrap(), [1000, 2000, 5500, 6500, 7500]);
+    assert_eq!(*ticks.lock(), [1000, 2000, 5500, 6500, 7500]);
 }
 
 #[test]

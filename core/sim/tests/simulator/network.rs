@@ -1,19 +1,13 @@
 //! Network faults, tested on bare UDP sockets without QUIC.
 
+use parking_lot::Mutex;
 use quinn::{
     AsyncUdpSocket,
     udp::{RecvMeta, Transmit},
 };
 use rondel_env::Env;
 use rondel_sim::{Link, Sim, ip, node_of};
-use std::{
-    future::poll_fn,
-    io::IoSliceMut,
-    net::SocketAddr,
-    sync::{Arc, Mutex},
-    task::Poll,
-    time::Duration,
-};
+use std::{future::poll_fn, io::IoSliceMut, net::SocketAddr, sync::Arc, task::Poll, time::Duration};
 
 type Received = Arc<Mutex<Vec<(Vec<u8>, SocketAddr)>>>;
 
@@ -38,7 +32,7 @@ fn listen(env: &Env, port: u16) -> Received {
     env.spawn("listener", async move {
         loop {
             let datagram = receive(&*socket).await;
-            log.lock().unwrap().push(datagram);
+            log.lock().push(datagram);
         }
     });
     received
@@ -55,7 +49,7 @@ fn to(node: u32, port: u16) -> SocketAddr {
 }
 
 fn count(received: &Received) -> usize {
-    received.lock().unwrap().len()
+    received.lock().len()
 }
 
 #[test]
@@ -76,7 +70,7 @@ fn a_datagram_arrives_late_and_whole_with_its_sender() {
     sim.run_for(Duration::from_micros(499));
     assert_eq!(count(&received), 0);
     sim.run_for(Duration::from_micros(2));
-    assert_eq!(*received.lock().unwrap(), [(b"hello".to_vec(), to(1, 8))]);
+    assert_eq!(*received.lock(), [(b"hello".to_vec(), to(1, 8))]);
 }
 
 #[test]
@@ -115,7 +109,7 @@ fn batches_are_cut_into_their_segments() {
     };
     socket.try_send(&transmit).unwrap();
     sim.run_for(Duration::from_secs(1));
-    let mut segments: Vec<_> = received.lock().unwrap().iter().map(|(bytes, _)| bytes.clone()).collect();
+    let mut segments: Vec<_> = received.lock().iter().map(|(bytes, _)| bytes.clone()).collect();
     segments.sort();
     assert_eq!(segments, [b"aa".to_vec(), b"bb".to_vec(), b"c".to_vec()]);
 }
@@ -129,7 +123,7 @@ fn datagrams_are_lost_doubled_and_overtaken_as_often_as_the_link_says() {
         send(&*socket, to(2, 9), &number.to_be_bytes());
     }
     sim.run_for(Duration::from_secs(1));
-    let numbers: Vec<_> = received.lock().unwrap().iter().map(|(bytes, _)| bytes.clone()).collect();
+    let numbers: Vec<_> = received.lock().iter().map(|(bytes, _)| bytes.clone()).collect();
     let distinct: std::collections::BTreeSet<_> = numbers.iter().collect();
     assert!((740..860).contains(&distinct.len()), "{} arrived", distinct.len());
     assert!(
@@ -232,7 +226,7 @@ fn sockets_of_a_killed_node_vanish_and_their_ports_are_free_again() {
     drop(socket);
     send(&*again, to(2, 9), b"from its successor");
     sim.run_for(Duration::from_secs(1));
-    assert_eq!(*received.lock().unwrap(), [(b"from its successor".to_vec(), to(1, 8))]);
+    assert_eq!(*received.lock(), [(b"from its successor".to_vec(), to(1, 8))]);
 }
 
 #[test]
@@ -255,7 +249,7 @@ fn a_node_reaches_itself_over_loopback_and_over_its_address() {
     sim.run_for(Duration::from_secs(1));
     send(&*socket, to(3, 9), b"two");
     sim.run_for(Duration::from_secs(1));
-    let senders: Vec<_> = received.lock().unwrap().iter().map(|(_, from)| *from).collect();
+    let senders: Vec<_> = received.lock().iter().map(|(_, from)| *from).collect();
     assert_eq!(senders, ["127.0.0.1:8".parse().unwrap(), to(3, 8)]);
 }
 
@@ -291,7 +285,7 @@ fn a_cut_port_is_closed_to_all_sockets_of_one_node_only() {
         send(&**sender, to(2, 10), b"hello");
     }
     sim.run_for(Duration::from_secs(1));
-    assert_eq!(*at_cut_port.lock().unwrap(), [(b"hello".to_vec(), to(3, 8))]);
+    assert_eq!(*at_cut_port.lock(), [(b"hello".to_vec(), to(3, 8))]);
     assert_eq!(count(&at_other_port), 3);
 
     sim.net().mend(1, 2);

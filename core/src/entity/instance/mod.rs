@@ -13,7 +13,6 @@ pub(super) use turns::TURN_MAX;
 use super::{
     backlog::RecordSizes,
     error::refused,
-    lock,
     mailbox::{EntityMailbox, MailBatch, QueuedRequest},
     message::{EntityAction, HostOutcome, HostReply},
     record::{Address, EntityRecord},
@@ -314,7 +313,7 @@ impl EntityInstance {
         let bytes = encoded.len();
         self.stored = Some(StoredVersion { token, bytes });
         self.delta_base = (self.record.is_finalized && bytes >= delta::VALUE_BYTES_MIN).then_some(encoded);
-        *lock(&self.mailbox.sizes) = RecordSizes::of(&self.record);
+        *self.mailbox.sizes.lock() = RecordSizes::of(&self.record);
 
         let caches = self.delta_base.as_ref().map_or(0, Vec::len) + self.page_index.bytes();
         self.charge(INSTANCE_BYTES + 2 * self.mailbox.address.key.len() + bytes + caches);

@@ -12,16 +12,13 @@ use crate::{
     vnode::service::facts_table,
 };
 use bytes::Bytes;
+use parking_lot::MutexGuard;
 use rondel_proto::{
     Msg, Wire as _,
     id::{NodeId, Position},
     wire,
 };
-use std::{
-    collections::BTreeMap,
-    sync::{MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 /// The record is empty, and is never written, unless some decision may need it.
 #[wire(crate = rondel_proto, released = none)]
@@ -63,7 +60,7 @@ impl MemberHistory {
 
 impl Node {
     pub(in crate::node) fn member_history(&self) -> MutexGuard<'_, MemberHistory> {
-        self.member_history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.member_history.lock()
     }
 
     /// Returns the last that this node has heard of whether each member has items with an `n_val` of 1.

@@ -17,13 +17,14 @@ use crate::{
     node::Node,
     reply::{Failure, FailureCode, Outcome},
 };
+use parking_lot::Mutex;
 use rondel_proto::{
     Wire, boxed,
     id::{Epoch, Lineage, NodeId},
 };
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 use tokio::sync::{Mutex as AsyncMutex, MutexGuard, oneshot};
@@ -99,19 +100,14 @@ impl ConsensusDriver {
     pub(crate) async fn restore_files(&self, node: &Node) -> Result<bool, DurableError> {
         let env = &node.shared.env;
         let file = self.driver.lock().await.file.clone();
-        if !env
-            .block(move || file.lock().unwrap_or_else(PoisonError::into_inner).is_lost())
-            .await
-            .unwrap_or(false)
-        {
+        if !env.block(move || file.lock().is_lost()).await.unwrap_or(false) {
             return Ok(false);
         }
 
         let driver = self.driver.lock().await;
         let file = driver.file.clone();
         let record = driver.replica.record();
-        let restore =
-            move || file.lock().unwrap_or_else(PoisonError::into_inner).restore(&record).map(|()| true);
+        let restore = move || file.lock().restore(&record).map(|()| true);
         env.block(restore).await.unwrap_or(Ok(false))
     }
 
@@ -162,7 +158,7 @@ impl ConsensusDriver {
         }
         node.until_checked().await;
         let (id, (sender, decided)) = (wanted.change, oneshot::channel());
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).insert(id, sender);
+        self.waiting.lock().insert(id, sender);
         let began = {
             let mut driver = self.step(node).await;
             match driver.replica.propose_any(wanted) {
@@ -176,7 +172,7 @@ impl ConsensusDriver {
             Ok(()) => self.until_decided(node, id, patience, decided).await,
             Err(why) => Err(ChangeError::Undecided(why)),
         };
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
+        self.waiting.lock().remove(&id);
         outcome
     }
 
@@ -190,8 +186,7 @@ impl ConsensusDriver {
         let env = &node.shared.env;
         let began = env.now();
         loop {
-            let jitter =
-                self.rng.lock().unwrap_or_else(PoisonError::into_inner).between(ATTEMPT_MAX, ATTEMPT_MAX * 2);
+            let jitter = self.rng.lock().between(ATTEMPT_MAX, ATTEMPT_MAX * 2);
             match env.timeout(jitter, &mut decided).await {
                 Ok(Ok(outcome)) => return outcome,
                 Ok(Err(_)) => return Err(given_up(&[], false)),
@@ -303,9 +298,7 @@ impl ConsensusDriver {
                     let entries = Arc::new(driver.replica.entries_between(since, record.state.epoch));
                     let written = node.write_durably(|| {
                         let (file, record, entries) = (driver.file.clone(), record.clone(), entries.clone());
-                        move || {
-                            file.lock().unwrap_or_else(PoisonError::into_inner).write_after(&entries, &record)
-                        }
+                        move || file.lock().write_after(&entries, &record)
                     });
                     match written.await {
                         Ok(Ok(())) => {}
@@ -360,7 +353,7 @@ impl ConsensusDriver {
     }
 
     fn tell(&self, change: ChangeId, outcome: Result<(), ChangeError>) {
-        let waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(&change);
+        let waiting = self.waiting.lock().remove(&change);
         if let Some(sender) = waiting {
             let _ = sender.send(outcome);
         }

@@ -5,10 +5,8 @@ use crate::{
     node::{Builder, Cluster},
     vnode::ErasedService,
 };
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
-};
+use parking_lot::Mutex;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// Work that waits for its node to start.
 pub(super) struct Background {
@@ -106,7 +104,7 @@ impl Background {
     }
 
     pub(super) fn spawn(self, cluster: &Cluster) {
-        let spawn = self.spawn.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let spawn = self.spawn.into_inner();
         cluster.0.abort_at_shutdown(spawn(cluster.env().worker(self.name), cluster.clone()));
     }
 }

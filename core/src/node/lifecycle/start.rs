@@ -60,6 +60,7 @@ use crate::{
         lane::context::LaneContext, marks::Marks, master::VnodeMaster, schema::former, service::families,
     },
 };
+use parking_lot::Mutex;
 use rondel_proto::{
     boxed,
     hello::{Hello, Known},
@@ -69,7 +70,7 @@ use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, OnceLock,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,

@@ -18,7 +18,7 @@ use crate::{
     worker_names as names,
 };
 use std::{
-    sync::{Arc, PoisonError, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -131,7 +131,7 @@ impl Node {
     }
 
     pub(super) fn abort_at_shutdown(&self, task: TaskHandle) {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).push(task);
+        self.tasks.lock().push(task);
     }
 
     pub(super) fn fail_after_panic(self: &Arc<Self>, panic: &WorkerPanicError) {

@@ -18,10 +18,11 @@ use crate::{
     topology::{LINK_TERMS, Topology},
 };
 use futures_util::future::{BoxFuture, join, join3, select};
+use parking_lot::Mutex;
 use rondel_proto::{message, wire};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -72,7 +73,7 @@ impl Operator<'_> {
     /// this contacts no other node.
     #[must_use]
     pub fn link_remarks(self) -> Vec<(String, String)> {
-        let remarks = lock(&self.0.links.remarks);
+        let remarks = self.0.links.remarks.lock();
         remarks
             .iter()
             .flat_map(|(link, remarks)| remarks.iter().map(|it| (link.clone(), it.clone())))
@@ -106,15 +107,15 @@ impl Node {
     /// Replicates over one link, until it is removed or replaced by another of the same name.
     async fn run_link(self: Arc<Self>, name: String, id: [u8; 32]) {
         let tally = Arc::new(Mutex::new(Tally::new(self.shared.env.now())));
-        self.tallies().insert(name.clone(), tally.clone());
-        lock(&self.links.remarks).remove(&name);
+        self.links.tallies.lock().insert(name.clone(), tally.clone());
+        self.links.remarks.lock().remove(&name);
         // Stop as soon as the link ends, even in mid-round: garbage collection no longer waits for the remote cluster.
         let (ends, takes) = (self.link_ends(&name, id), self.take_again_and_again(&name, &tally));
         select(ends, takes).await;
-        let mut tallies = self.tallies();
+        let mut tallies = self.links.tallies.lock();
         if tallies.get(&name).is_some_and(|known| Arc::ptr_eq(known, &tally)) {
             tallies.remove(&name);
-            lock(&self.links.remarks).remove(&name);
+            self.links.remarks.lock().remove(&name);
         }
     }
 
@@ -153,7 +154,7 @@ impl Node {
                     {
                         match self.take(name, &topology, with, &taker, &mut known).await {
                             Ok(alike) => is_alike = alike,
-                            Err(why) => lock(tally).error = Some(why.to_string()),
+                            Err(why) => tally.lock().error = Some(why.to_string()),
                         }
                     }
                     if !is_alike {
@@ -197,7 +198,7 @@ impl Node {
             let settings = blake3::hash(&[map.settings, self.settings_hash()].concat()).into();
             if taker.is_open() && settings != known.adopted {
                 let (remarks, is_complete) = self.adopt(topology, taker, &door).await?;
-                lock(&self.links.remarks).insert(name.to_owned(), remarks);
+                self.links.remarks.lock().insert(name.to_owned(), remarks);
                 if is_complete {
                     known.adopted = settings;
                 }
@@ -276,24 +277,26 @@ impl Node {
         Ok((remarks, is_complete))
     }
 
-    fn tallies(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Mutex<Tally>>>> {
-        lock(&self.links.tallies)
-    }
-
     pub(in crate::node) fn link_reports(&self) -> LinkReports {
         let now = self.shared.env.now();
         let report = |tally: &Arc<Mutex<Tally>>| {
-            let Tally { whole_at, rows, bytes, is_copying, error, .. } = lock(tally).clone();
+            let Tally { whole_at, rows, bytes, is_copying, error, .. } = tally.lock().clone();
             let lag_ms = whole_at.map(|at| millis_since(at, now));
             LinkReport { lag_ms, rows, bytes, is_copying, error }
         };
         LinkReports {
-            links: self.tallies().iter().map(|(name, tally)| (name.clone(), report(tally))).collect(),
+            links: self
+                .links
+                .tallies
+                .lock()
+                .iter()
+                .map(|(name, tally)| (name.clone(), report(tally)))
+                .collect(),
         }
     }
 
     pub(in crate::node) fn link_notes(&self) -> LinkNotes {
-        let remarks = lock(&self.links.remarks).clone();
+        let remarks = self.links.remarks.lock().clone();
         LinkNotes { kept: self.shared.gc.progress.kept(), remarks }
     }
 
@@ -354,10 +357,10 @@ impl Node {
     pub(in crate::node) fn link_lag(&self) -> Duration {
         let now = self.shared.env.now();
         let lag = |tally: &Arc<Mutex<Tally>>| {
-            let tally = lock(tally);
+            let tally = tally.lock();
             now.saturating_duration_since(tally.whole_at.unwrap_or(tally.since))
         };
-        self.tallies().values().map(lag).max().unwrap_or_default()
+        self.links.tallies.lock().values().map(lag).max().unwrap_or_default()
     }
 }
 
@@ -394,8 +397,4 @@ async fn map_of(
 
 fn millis_since(at: Instant, now: Instant) -> u64 {
     u64::try_from(now.saturating_duration_since(at).as_millis()).unwrap_or(u64::MAX)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -29,13 +29,9 @@ use crate::{
     topology::{ENDED_LINKS, LINK_HOSTS, LINK_TERMS, LINKS, Topology},
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use parking_lot::Mutex;
 use rondel_proto::id::Lineage;
-use std::{
-    collections::BTreeMap,
-    net::IpAddr,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
 /// How long an offer can be accepted.
 const OFFERED_FOR: Duration = Duration::from_secs(24 * 3600);

@@ -13,13 +13,9 @@ use crate::{
     node::{Cluster, HostPort, Node, NodeConfig, StartError},
     transport::{Fingerprint, Peer, Transport},
 };
+use parking_lot::MutexGuard;
 use rondel_proto::id::NodeId;
-use std::{
-    collections::BTreeMap,
-    net::SocketAddr,
-    sync::{Arc, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 /// The names under which a node gossips its addresses for requests and for bulk transfers.
 const LISTENERS: [&str; 2] = ["rondel-cluster", "rondel-bulk"];
@@ -145,7 +141,7 @@ pub(crate) async fn check_move(
 
 impl Node {
     pub(crate) fn address_book(&self) -> MutexGuard<'_, AddressBook> {
-        self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.addresses.lock()
     }
 
     /// Dials a member at the addresses that its latest run gossips.

@@ -14,10 +14,10 @@ use crate::{
     node::{membership::addresses::Location, reports::status::is_passed},
     ring::{Arcs, PartitionSlots, REPLICAS_MAX},
 };
+use parking_lot::Mutex;
 use rondel_proto::id::{Epoch, Lineage, NodeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 use tokio::sync::Notify;
@@ -90,7 +90,7 @@ impl Health {
         let names = members.iter().map(|member| (member.node, member.name.clone())).collect();
         let members: Vec<NodeId> = members.iter().map(|member| member.node).collect();
 
-        let mut machines = self.lock();
+        let mut machines = self.machines.lock();
         machines.names = names;
         machines.members.clone_from(&members);
         machines.liveness.set_members(members.iter().copied());
@@ -103,21 +103,21 @@ impl Health {
     }
 
     pub(crate) fn set_own(&self, facts: Facts, batches: u64) {
-        if let Err(error) = self.lock().gossip.update_own(facts, batches) {
+        if let Err(error) = self.machines.lock().gossip.update_own(facts, batches) {
             tracing::error!(%error, "cannot gossip this node's metadata");
         }
     }
 
     /// Returns the time of the next tick, which is no later than `latest`.
     pub(super) fn plan_tick(&self, latest: Instant) -> Instant {
-        let mut machines = self.lock();
+        let mut machines = self.machines.lock();
         let at = machines.liveness.deadline().min(latest);
         *machines.planned_tick.insert(at)
     }
 
     /// Call this after a message or a failure has reached the failure detector.
     pub(super) fn wake_if_due_earlier(&self) {
-        let mut machines = self.lock();
+        let mut machines = self.machines.lock();
         let deadline = machines.liveness.deadline();
         if machines.planned_tick.take_if(|planned| deadline < *planned).is_some() {
             self.due_earlier.notify_one();
@@ -125,7 +125,7 @@ impl Health {
     }
 
     pub(crate) fn denied_probes(&self) -> u64 {
-        self.lock().liveness.denied_probes()
+        self.machines.lock().liveness.denied_probes()
     }
 
     pub(crate) fn tick(&self, shared: &Shared) -> HealthEffects {
@@ -156,7 +156,7 @@ impl Health {
     /// Chooses the partners of a gossip round. Members that have come back are among them, since their facts may not
     /// change, and then only a direct exchange shows that those are current.
     pub(crate) fn gossip_partners(&self) -> Vec<NodeId> {
-        let mut machines = self.lock();
+        let mut machines = self.machines.lock();
         let Machines { gossip, rng, peers, .. } = &mut *machines;
         let up = |node: NodeId| peers.get(&node).is_some_and(|peer| peer.up);
         let mut partners = gossip.partners(up, rng);
@@ -169,20 +169,20 @@ impl Health {
     }
 
     pub(crate) fn summary(&self) -> Summary {
-        self.lock().gossip.summary()
+        self.machines.lock().gossip.summary()
     }
 
     pub(crate) fn own_delta(&self) -> Delta {
-        self.lock().gossip.own_delta()
+        self.machines.lock().gossip.own_delta()
     }
 
     pub(crate) fn digest(&self) -> Digest {
-        self.lock().gossip.begin()
+        self.machines.lock().gossip.begin()
     }
 
     pub(crate) fn on_summary(&self, shared: &Shared, from: NodeId, summary: &Summary) -> SummaryReply {
         hear_batch_counts(shared, &summary.batches);
-        let mut machines = self.lock();
+        let mut machines = self.machines.lock();
         if machines.gossip.has_version(from, summary.own) {
             machines.heard(shared, from, shared.env.now());
         }
@@ -196,7 +196,7 @@ impl Health {
         reply: &SummaryReply,
     ) -> Option<PartialDigest> {
         hear_batch_counts(shared, &reply.batches);
-        let mut machines = self.lock();
+        let mut machines = self.machines.lock();
         if machines.gossip.has_version(from, reply.own) {
             machines.heard(shared, from, shared.env.now());
         }
@@ -208,14 +208,14 @@ impl Health {
         shared: &Shared,
         digest: &PartialDigest,
     ) -> (Answer, HealthEffects) {
-        let mut machines = self.lock();
+        let mut machines = self.machines.lock();
         let answer = machines.gossip.handle_partial_digest(digest, shared.env.wall_ms());
         (answer, machines.drain(shared, shared.env.now()))
     }
 
     /// Begins a gossip round with every member, in a random order.
     pub(crate) fn gossip_with_all(&self, me: NodeId) -> Vec<(NodeId, Digest)> {
-        let mut machines = self.lock();
+        let mut machines = self.machines.lock();
         let mut others = Vec::from_iter(machines.members.iter().copied().filter(|node| *node != me));
         machines.rng.shuffle(&mut others);
         others.into_iter().map(|node| (node, machines.gossip.begin())).collect()
@@ -223,16 +223,16 @@ impl Health {
 
     /// Sets listen-only mode, in which this node gossips nothing about itself.
     pub(crate) fn listen(&self, listens: bool) {
-        self.lock().gossip.listen(listens);
+        self.machines.lock().gossip.listen(listens);
     }
 
     pub(crate) fn listens(&self) -> bool {
-        self.lock().gossip.listens()
+        self.machines.lock().gossip.listens()
     }
 
     /// Returns the batch count that this node's store reached in an earlier run, according to gossip.
     pub(crate) fn batches_before(&self) -> u64 {
-        self.lock().gossip.batches_before()
+        self.machines.lock().gossip.batches_before()
     }
 
     pub(crate) fn on_digest(
@@ -265,22 +265,28 @@ impl Health {
 
     /// Whether a member has, or may have, a newer cluster state than this node.
     pub(crate) fn is_ahead(&self, shared: &Shared, node: NodeId) -> bool {
-        self.lock().is_ahead(shared, node)
+        self.machines.lock().is_ahead(shared, node)
     }
 
     /// Returns the gossiped facts of all known members, including this node.
     pub(crate) fn facts(&self) -> BTreeMap<NodeId, Facts> {
-        self.lock().gossip.iter().map(|(node, facts)| (node, facts.clone())).collect()
+        self.machines.lock().gossip.iter().map(|(node, facts)| (node, facts.clone())).collect()
     }
 
     /// Returns the addresses that a member's latest run gossips.
     pub(crate) fn location_of(&self, node: NodeId) -> Location {
-        self.lock().gossip.facts(node).map(|facts| Location::from_gossip(&facts.addrs)).unwrap_or_default()
+        self.machines
+            .lock()
+            .gossip
+            .facts(node)
+            .map(|facts| Location::from_gossip(&facts.addrs))
+            .unwrap_or_default()
     }
 
     /// Returns the lineage, epoch and state hash that each member last gossiped.
     pub(crate) fn decided_states(&self) -> Vec<(NodeId, Lineage, Epoch, Root)> {
-        self.lock()
+        self.machines
+            .lock()
             .gossip
             .iter()
             .map(|(node, facts)| (node, facts.lineage, facts.epoch, Root(facts.root)))
@@ -288,18 +294,14 @@ impl Health {
     }
 
     pub(crate) fn statuses(&self) -> BTreeMap<NodeId, Status> {
-        self.lock().liveness.statuses().collect()
+        self.machines.lock().liveness.statuses().collect()
     }
 
     fn with(&self, shared: &Shared, step: impl FnOnce(&mut Machines, Instant)) -> HealthEffects {
         let now = shared.env.now();
-        let mut machines = self.lock();
+        let mut machines = self.machines.lock();
         step(&mut machines, now);
         machines.drain(shared, now)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Machines> {
-        self.machines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

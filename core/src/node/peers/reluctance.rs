@@ -5,10 +5,10 @@
 //! majority. Neither condition refuses a write: the node coordinates if no other owner can.
 
 use crate::{Cluster, env::Env};
+use parking_lot::Mutex;
 use rondel_proto::id::NodeId;
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -44,7 +44,7 @@ impl Reluctance {
 
     /// Records that a peer's clock is `ahead_ms` ahead of this node's.
     pub(crate) fn peer_clock(&self, node: NodeId, ahead_ms: i64, now: Instant) {
-        let mut clocks = self.clocks();
+        let mut clocks = self.clocks.lock();
         clocks.ahead.insert(node, (ahead_ms, now));
         clocks.ahead.retain(|_, (_, read)| now.saturating_duration_since(*read) <= READING_AGE_MAX);
         let behind = clocks.behind_ms();
@@ -67,7 +67,7 @@ impl Reluctance {
 
     /// Drops the clock samples of nodes that are no longer members.
     pub(crate) fn set_members(&self, members: &[NodeId]) {
-        self.clocks().ahead.retain(|node, _| members.contains(node));
+        self.clocks.lock().ahead.retain(|node, _| members.contains(node));
     }
 
     /// Whether, at its last start, the node had been started more than three times within an hour.
@@ -77,23 +77,19 @@ impl Reluctance {
 
     /// How far this node's clock is behind the median of its peers', in milliseconds.
     pub(crate) fn clock_behind_ms(&self) -> i64 {
-        self.clocks().behind_ms()
+        self.clocks.lock().behind_ms()
     }
 
     /// Whether another owner should coordinate instead.
     pub(crate) fn is_reluctant(&self, now: Instant) -> bool {
-        self.settled_at.is_some_and(|settled| now < settled) || self.clocks().off
-    }
-
-    fn clocks(&self) -> MutexGuard<'_, Clocks> {
-        self.clocks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.settled_at.is_some_and(|settled| now < settled) || self.clocks.lock().off
     }
 }
 
 impl Cluster {
     /// Whether this node's clock differs from those of its peers.
     pub(crate) fn has_clock_skew(&self) -> bool {
-        self.0.reluctance.clocks().off
+        self.0.reluctance.clocks.lock().off
     }
 }
 

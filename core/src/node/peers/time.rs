@@ -4,10 +4,10 @@
 //! clock does not change it.
 
 use crate::Cluster;
+use parking_lot::Mutex;
 use rondel_proto::id::NodeId;
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -30,7 +30,7 @@ pub(crate) struct PeerTimes(Mutex<BTreeMap<NodeId, (u64, Instant)>>);
 
 impl PeerTimes {
     pub(crate) fn record(&self, peer: NodeId, unix_ms: u64, now: Instant) {
-        let mut readings = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut readings = self.0.lock();
         readings.retain(|_, (_, read)| now.saturating_duration_since(*read) <= READING_AGE_MAX);
         readings.insert(peer, (unix_ms, now));
     }
@@ -45,7 +45,7 @@ impl Cluster {
         let now = self.env().now();
 
         let mut times = vec![self.env().wall_ms()];
-        for (peer, (unix_ms, read)) in &*self.0.peer_times.0.lock().unwrap_or_else(PoisonError::into_inner) {
+        for (peer, (unix_ms, read)) in &*self.0.peer_times.0.lock() {
             let age_ms = u64::try_from(now.saturating_duration_since(*read).as_millis()).unwrap_or(0);
             times.extend(topology.members.contains_key(peer).then_some(unix_ms.saturating_add(age_ms)));
         }

@@ -13,10 +13,11 @@ use crate::{
     reply::FailureCode,
 };
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use parking_lot::Mutex;
 use rondel_proto::{id::NodeId, message, wire};
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicI64, Ordering::Relaxed},
     },
     time::Duration,
@@ -84,14 +85,14 @@ impl NodeTime {
 
     pub(crate) fn to_record(&self, uptime_ms: u64) -> TimeRecord {
         let shift = -offset_of(uptime_ms, self.env.boot_ms());
-        let keeper = self.keeper();
+        let keeper = self.keeper.lock();
         let floor = keeper.floor().map(|floor| floor.saturating_add(shift));
         TimeRecord { uptime_ms, steady: keeper.steady().rebased(shift), floor }
     }
 
     pub(crate) fn report(&self) -> TimeReport {
         let unix_ms = |offset: i64| u64::try_from(offset.saturating_add(self.env.boot_ms())).unwrap_or(0);
-        let keeper = self.keeper();
+        let keeper = self.keeper.lock();
         TimeReport {
             wall_ms: self.env.wall_ms(),
             steady_ms: keeper.steady().offset().map(unix_ms),
@@ -106,7 +107,7 @@ impl NodeTime {
 
     /// Returns how far agreed time is ahead of steady time, or 0 while the node does not know.
     pub(crate) fn unconfirmed_ms(&self) -> i64 {
-        let keeper = self.keeper();
+        let keeper = self.keeper.lock();
         let steady = keeper.steady().offset().filter(|_| self.has_heard_majority());
         steady.map_or(0, |steady| keeper.agreed().saturating_sub(steady))
     }
@@ -128,22 +129,18 @@ impl NodeTime {
     }
 
     fn steady_offset(&self) -> Option<i64> {
-        self.keeper().steady().offset()
+        self.keeper.lock().steady().offset()
     }
 
     fn is_wall_clock_agreed(&self) -> bool {
-        is_close(self.keeper().agreed(), wall_offset(&self.env))
+        is_close(self.keeper.lock().agreed(), wall_offset(&self.env))
     }
 
     fn update<T>(&self, step: impl FnOnce(&mut Timekeeper) -> T) -> T {
-        let mut keeper = self.keeper();
+        let mut keeper = self.keeper.lock();
         let result = step(&mut keeper);
         self.env.set_clock_offsets(keeper.offsets());
         result
-    }
-
-    fn keeper(&self) -> MutexGuard<'_, Timekeeper> {
-        self.keeper.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

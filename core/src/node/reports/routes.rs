@@ -7,7 +7,7 @@ use crate::{
     node::{Cluster, Node},
 };
 use rondel_proto::id::{Epoch, Lineage, NodeId};
-use std::{collections::BTreeMap, sync::PoisonError};
+use std::collections::BTreeMap;
 
 /// The owners of all slots, with their addresses for clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,7 +45,7 @@ impl Cluster {
     /// Tells all members the `host:port` at which clients reach this node's listener of that name, until the node
     /// stops. All of a node's addresses must fit in a few kilobytes.
     pub fn advertise(&self, listener: &str, address: &str) {
-        let mut advertised = self.0.advertised.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut advertised = self.0.advertised.lock();
         advertised.retain(|known| known.listener != listener);
         advertised.push(Address { listener: listener.to_owned(), addr: address.to_owned() });
         self.0.shared.peers.gossip_due.notify_one();
@@ -103,6 +103,6 @@ impl Cluster {
 impl Node {
     /// Returns the addresses that this node gossips.
     pub(crate) fn advertised(&self) -> Vec<Address> {
-        self.advertised.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.advertised.lock().clone()
     }
 }

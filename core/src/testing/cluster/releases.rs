@@ -1,6 +1,6 @@
 //! Rolling upgrades in a simulated cluster: graceful stops, and nodes that run another release of the application.
 
-use super::{FORM_MAX, LOOK_EVERY, TestCluster, lock};
+use super::{FORM_MAX, LOOK_EVERY, TestCluster};
 use crate::node::Builder;
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ impl TestCluster {
 
     /// Installs a release of the application on a node, which runs it from its next start on.
     pub fn install(&self, node: u32, release: impl Fn(Builder) -> Builder + Send + Sync + 'static) {
-        lock(&self.0.releases).insert(node, Arc::new(release));
+        self.0.releases.lock().insert(node, Arc::new(release));
     }
 
     /// [Stops](Self::stop) a node, starts it with another release, and waits until it is ready. With the earlier release,

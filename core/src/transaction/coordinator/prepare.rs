@@ -13,13 +13,11 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use rondel_proto::{Wire, boxed};
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     time::Instant,
 };
 
@@ -50,12 +48,12 @@ impl PrepareProgress {
     }
 
     pub(super) fn give_up_at(&self) -> Instant {
-        *self.give_up_at.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.give_up_at.lock()
     }
 
     /// Restarts the wait for locks, since a key has passed to another holder.
     fn advance(&self, now: Instant) {
-        *self.give_up_at.lock().unwrap_or_else(PoisonError::into_inner) = now + LOCK_WAIT;
+        *self.give_up_at.lock() = now + LOCK_WAIT;
     }
 }
 

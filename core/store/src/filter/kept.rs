@@ -1,13 +1,11 @@
 //! Bloom filter persistence: stores the filter in its data file, in the same transactions as the rows.
 
 use super::{BLOCK_BYTES, Filter, KeyHash};
+use parking_lot::Mutex;
 use redb::{Database, ReadableDatabase as _, TableDefinition, WriteTransaction};
-use std::sync::{
-    Mutex, MutexGuard, PoisonError,
-    atomic::{
-        AtomicBool, AtomicU64,
-        Ordering::{Acquire, Relaxed},
-    },
+use std::sync::atomic::{
+    AtomicBool, AtomicU64,
+    Ordering::{Acquire, Relaxed},
 };
 use twox_hash::xxhash3_64;
 
@@ -118,18 +116,14 @@ impl KeptFilter {
     pub(crate) fn add(&self, key: &[u8]) {
         let hash = KeyHash::of(key);
         if self.filter.add(hash) && !self.whole.load(Relaxed) {
-            self.added().push(hash);
+            self.added.lock().push(hash);
         }
-    }
-
-    fn added(&self) -> MutexGuard<'_, Vec<KeyHash>> {
-        self.added.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Persists the added keys in the transaction that commits their rows and `applied`. Returns the metadata entry to
     /// set.
     pub(crate) fn keep(&self, transaction: &WriteTransaction, applied: u64) -> Result<u128, redb::Error> {
-        let added = std::mem::take(&mut *self.added());
+        let added = std::mem::take(&mut *self.added.lock());
         let list_bytes = self.list_bytes.load(Relaxed) + (added.len() * HASH_BYTES) as u64;
         // Rewriting the bits at half the filter's size keeps both lists and bits from dominating a flush's writes.
         if self.whole.load(Acquire) || list_bytes > self.filter.bytes() as u64 / 2 {

@@ -10,11 +10,9 @@ use crate::{
     stored::{Place, Stored},
 };
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 use twox_hash::xxhash3_128;
 
 /// The bases that are remembered, at about 100 bytes and a key each.
@@ -35,7 +33,7 @@ pub(crate) type Patches = BTreeMap<usize, Stored>;
 impl Bases {
     /// Returns the patches for a group, and forgets the bases that its other changes replace.
     pub(super) fn patches<'a>(&self, changes: impl Iterator<Item = &'a Change>) -> Patches {
-        let mut bases = self.lock();
+        let mut bases = self.0.lock();
         let mut patches = Patches::new();
         for (index, (key, value)) in changes.enumerate() {
             let Some(known) = bases.get(key) else { continue };
@@ -57,7 +55,7 @@ impl Bases {
         segment: u64,
         records: impl Iterator<Item = (&'a Change, u64, u64)>,
     ) {
-        let mut bases = self.lock();
+        let mut bases = self.0.lock();
         for ((key, value), offset, bytes) in records {
             let base = value.as_ref().and_then(|row| {
                 let base = base_of(row).filter(|_| config.keeps_in_log(key, row))?;
@@ -79,16 +77,12 @@ impl Bases {
 
     /// Stops patches against a segment, so that garbage collection can empty it.
     pub(crate) fn forget_segment(&self, segment: u64) {
-        self.lock().retain(|_, base| base.place.segment != segment);
+        self.0.lock().retain(|_, base| base.place.segment != segment);
     }
 
     /// Stops patches against all bases. A lost data file no longer keeps its segments alive.
     pub(crate) fn forget_all(&self) {
-        self.lock().clear();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, FxHashMap<Bytes, Base>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().clear();
     }
 }
 

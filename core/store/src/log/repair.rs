@@ -12,11 +12,9 @@ use super::{
     walk::SegmentRecords,
 };
 use crate::stored::Place;
+use parking_lot::Mutex;
 use rondel_env::Disk;
-use std::{
-    io,
-    sync::{Mutex, PoisonError},
-};
+use std::io;
 
 /// More unreadable records in a row count as a bad block.
 const SKIPPED_RECORDS_MAX: usize = 8;
@@ -49,8 +47,7 @@ pub(super) fn is_within_records(segment: &OpenSegment, seed: Seed, place: Place)
 
 /// Repairs what the tail copy and the parity of the retained segment `number` allow. Blocks.
 pub(super) fn repair_retained(disk: &dyn Disk, segments: &Mutex<Segments>, number: u64) -> io::Result<()> {
-    let lock = || segments.lock().unwrap_or_else(PoisonError::into_inner);
-    let Some(kept) = lock().kept().get(&number).cloned() else { return Ok(()) };
+    let Some(kept) = segments.lock().kept().get(&number).cloned() else { return Ok(()) };
     let file = SegmentFile::open(disk, &kept.path)?;
     let Some(header) = file.header()?.filter(|header| header.number == number) else { return Ok(()) };
     let dictionary = file.dictionary(&header)?;
@@ -71,7 +68,7 @@ pub(super) fn repair_retained(disk: &dyn Disk, segments: &Mutex<Segments>, numbe
     }
 
     // The lock keeps the file from being freed and reused during the write.
-    let segments = lock();
+    let segments = segments.lock();
     let is_written = segments.kept().contains_key(&number) && image.write_repairs()?;
     drop(segments);
 

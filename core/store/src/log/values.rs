@@ -18,18 +18,14 @@ use crate::{
     stored::{Place, is_of_rows},
 };
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quick_cache::{
     OptionsBuilder, UnitWeighter,
     sync::{Cache, DefaultLifecycle},
 };
 use rondel_env::{Disk, give_way};
 use rustc_hash::FxBuildHasher;
-use std::{
-    collections::BTreeSet,
-    fmt, io,
-    path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeSet, fmt, io, path::Path, sync::Arc};
 
 /// Records scanned before yielding the CPU; some tens of microseconds of work.
 const RECORDS_PER_TURN: usize = 64;
@@ -101,12 +97,12 @@ impl Values {
     /// Returns whether the record at `place` may have been repaired, by this reader or a concurrent one.
     fn try_repair(&self, segment: &OpenSegment, place: Place) -> bool {
         let Some(repairs) = &self.repairs else { return false };
-        if !self.segments().kept().contains_key(&place.segment) {
+        if !self.segments.lock().kept().contains_key(&place.segment) {
             return false;
         }
 
         // The lock makes other readers of the block wait, and keeps at most one segment in memory.
-        let mut tried = repairs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tried = repairs.lock();
         if !tried.contains(&place.segment)
             && !is_within_records(segment, self.header(place.segment).seed(), place)
         {
@@ -159,7 +155,7 @@ impl Values {
     /// # Errors
     /// [`NotNow`].
     pub(crate) fn read_now(&self, key: &[u8], place: Place) -> Result<Option<Bytes>, NotNow> {
-        let open = match self.segments().find_segment(place.segment) {
+        let open = match self.segments.lock().find_segment(place.segment) {
             None => return Ok(None),
             Some(open) => open.ok(),
         };
@@ -194,7 +190,7 @@ impl Values {
 
     /// Returns the retained segments that readers have left open.
     pub(crate) fn open_retained(&self) -> Vec<NamedFile> {
-        let segments = self.segments();
+        let segments = self.segments.lock();
         let open = segments.kept().iter().filter_map(|(number, kept)| {
             self.open.peek(number).map(|open| NamedFile { path: kept.path.clone(), file: open.file })
         });
@@ -203,16 +199,16 @@ impl Values {
 
     /// Closes the files of freed segments. A deleted file does not release its space while it is open.
     pub(crate) fn close_files(&self) {
-        let kept: Vec<u64> = self.segments().kept().keys().copied().collect();
+        let kept: Vec<u64> = self.segments.lock().kept().keys().copied().collect();
         self.open.retain(|number, _| kept.binary_search(number).is_ok());
     }
 
     pub(crate) fn extent(&self, segment: u64) -> Option<KeptSegment> {
-        self.segments().extent(segment)
+        self.segments.lock().extent(segment)
     }
 
     fn open(&self, segment: u64) -> Result<Option<OpenSegment>, StoreError> {
-        let path = match self.segments().find_segment(segment) {
+        let path = match self.segments.lock().find_segment(segment) {
             None => return Ok(None),
             Some(Ok(open)) => return Ok(Some(open)),
             Some(Err(path)) => match self.open.get(&segment) {
@@ -237,10 +233,6 @@ impl Values {
     /// Returns the fields of a segment's header that seed its checksums.
     fn header(&self, segment: u64) -> Header {
         Header { log: self.log, number: segment, first: 0 }
-    }
-
-    fn segments(&self) -> MutexGuard<'_, Segments> {
-        self.segments.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

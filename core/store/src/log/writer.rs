@@ -12,10 +12,11 @@ use super::{
     tail_copy::TailCopy,
 };
 use crate::memtable::Change;
+use parking_lot::Mutex;
 use rondel_env::{Env, is_shortage};
 use std::{
     io,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -122,7 +123,7 @@ impl Writer {
         // A group larger than a segment gets one to itself, whose file grows.
         let is_full =
             self.tail.at > RECORDS_AT && self.tail.at + bytes_max + trailer_bytes > self.config.segment_bytes;
-        if self.lock().take_clean_request() {
+        if self.segments.lock().take_clean_request() {
             self.encoder.forget_sample();
             self.is_outdated = true;
         }
@@ -130,7 +131,7 @@ impl Writer {
         let copied_bytes = if rolled && trailer_bytes > 0 { self.copy_tail()? } else { 0 };
         if rolled {
             let dictionary = self.encoder.begin_segment(self.config.segment_bytes);
-            let tail = self.lock().begin(first.number, dictionary)?;
+            let tail = self.segments.lock().begin(first.number, dictionary)?;
             self.parity = Parity::new(tail.header.seed());
             self.copy_due = None;
             self.tail = tail;
@@ -238,7 +239,7 @@ impl Writer {
         self.tail.at += bytes;
         let is_due = self.tail.at >= self.next_wanted_at();
 
-        let mut segments = self.lock();
+        let mut segments = self.segments.lock();
         let had_large_groups = segments.has_large_groups();
         segments.note_written(bytes);
         // A file that was prepared for large groups is empty, and small groups need it filled.
@@ -255,7 +256,7 @@ impl Writer {
         if !self.growing || self.tail.at < self.next_wanted_at() {
             return false;
         }
-        let segments = self.lock();
+        let segments = self.segments.lock();
         !segments.has_large_groups() && !segments.wants_spare()
     }
 
@@ -264,13 +265,9 @@ impl Writer {
     pub(super) fn position(&self) -> u64 {
         self.tail.at
     }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Segments> {
-        self.segments.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 fn is_growing(segments: &Mutex<Segments>, tail: &Tail) -> bool {
-    let segments = segments.lock().unwrap_or_else(PoisonError::into_inner);
+    let segments = segments.lock();
     !segments.has_its_length(&tail.file)
 }

@@ -20,9 +20,10 @@ use crate::{
     view::LiveRows,
 };
 use outlook::Outlook;
+use parking_lot::{Mutex, MutexGuard};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -103,7 +104,7 @@ impl Collector {
     }
 
     fn lock(&self) -> MutexGuard<'_, CollectorState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -203,7 +204,7 @@ impl Log {
         is_idle
             && since_last >= FLUSH_WHEN_IDLE_EVERY
             && self.has_unflushed_rows.load(Relaxed)
-            && self.segments().has_completed()
+            && self.segments.lock().has_completed()
     }
 
     /// Rewrites the live rows of a segment, and returns their size.
@@ -212,7 +213,7 @@ impl Log {
         if self.serving.view.taking() != Taking::Yes {
             return Err(StoreError::Closed);
         }
-        let Some(path) = self.segments().kept().get(&number).map(|kept| kept.path.clone()) else {
+        let Some(path) = self.segments.lock().kept().get(&number).map(|kept| kept.path.clone()) else {
             return Ok(0);
         };
         if let Some(bases) = &self.bases {
@@ -294,7 +295,7 @@ impl Log {
         let (now, mut look) = (self.serving.env.now(), false);
         // Skip the rows that were written since the lookup. Rewriting them would bring their old values back.
         let changing = self.serving.view.apply_unchanged(rows, live.since, |lsn, changes| {
-            look = self.queue().push_lazily(self.batch(lsn, changes), now);
+            look = self.queue.lock().push_lazily(self.batch(lsn, changes), now);
         })?;
         if look {
             self.write.notify_one();

@@ -13,7 +13,7 @@ use crate::{
 use rondel_env::{Courtesy, is_shortage};
 use std::{
     io,
-    sync::{Arc, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
 };
 
 impl Log {
@@ -34,15 +34,15 @@ impl Log {
             if taking == Taking::Stopped {
                 return Ok(());
             }
-            let rests_until = self.queue().rests_until(self.serving.config.lazy_sync_within);
+            let rests_until = self.queue.lock().rests_until(self.serving.config.lazy_sync_within);
             if let Some(until) = rests_until.filter(|until| taking == Taking::Yes && env.now() < *until) {
                 // The next iteration handles both a wakeup and a timeout.
                 let _ = env.timeout_at(until, self.write.notified()).await;
                 continue;
             }
 
-            courtesy.give_way(env, || self.queue().rows());
-            let group = self.queue().take_group();
+            courtesy.give_way(env, || self.queue.lock().rows());
+            let group = self.queue.lock().take_group();
             let Some(last) = group.last().map(|batch| batch.number) else {
                 if taking == Taking::Closed {
                     return self.copy_tail(writer).await.map(drop);
@@ -108,12 +108,7 @@ impl Log {
     fn note_written(&self, batches: u64, written: &Written) {
         let counts = &self.serving.counts;
         let (segment, at) = written.start;
-        self.locations.lock().unwrap_or_else(PoisonError::into_inner).push(
-            segment,
-            at,
-            &written.lengths,
-            &written.patches,
-        );
+        self.locations.lock().push(segment, at, &written.lengths, &written.patches);
         counts.commits.fetch_add(1, Relaxed);
         counts.batches.fetch_add(batches, Relaxed);
         counts.written_bytes.fetch_add(written.bytes, Relaxed);

@@ -21,7 +21,7 @@ impl Log {
         let mut history = self.cursor_history().await?;
         history.push(cursor);
         let lsn = view.advance_sequence(number, history.encode(), |lsn, changes| {
-            self.queue().push(self.batch(lsn, changes));
+            self.queue.lock().push(self.batch(lsn, changes));
         })?;
         self.write.notify_one();
 

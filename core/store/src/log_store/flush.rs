@@ -20,7 +20,7 @@ use futures_util::StreamExt;
 use rondel_env::Disk;
 use std::{
     path::PathBuf,
-    sync::{Arc, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
@@ -200,9 +200,9 @@ impl Log {
     async fn flush_memtable(&self, files: &Arc<StoreFiles>, moving: &Arc<Folded>) -> Result<(), StoreError> {
         // Folded rows are durable in the log, so the data files are never ahead of it.
         let applied = self.base + moving.last.0;
-        let first_needed = self.segments().first_needed(applied);
+        let first_needed = self.segments.lock().first_needed(applied);
         // Every file records the checkpoint. Recovery uses the oldest.
-        let mark = self.segments().mark_from(first_needed);
+        let mark = self.segments.lock().mark_from(first_needed);
         let flush = |number| self.flush_file(files, number, moving, applied, mark);
         // Await all files even if one fails: a write that outlived the next flush would resurrect old rows.
         let numbers = futures_util::stream::iter(0..files.all().len());
@@ -244,7 +244,7 @@ impl Log {
         let view = Arc::clone(&self.serving.view);
         let free_max = if self.serving.space.is_full() { FREE_MAX_WHEN_FULL } else { FREE_MAX };
         let trim = move || {
-            let mut segments = segments.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut segments = segments.lock();
             let oversized = segments.oversized(first_needed, &live);
             let too_many = segments.trim(first_needed, &live, free_max);
             drop(segments);
@@ -263,7 +263,7 @@ impl Log {
     /// Deletes the free log files beyond `free_max`. A flush would also do this, but without writes there may never be
     /// one.
     pub(super) async fn remove_surplus(&self, free_max: usize) -> Result<(), StoreError> {
-        let surplus = self.segments().take_surplus(free_max);
+        let surplus = self.segments.lock().take_surplus(free_max);
         if surplus.is_empty() {
             return Ok(());
         }
@@ -388,7 +388,7 @@ impl Log {
     }
 
     pub(super) fn log_bytes(&self) -> u64 {
-        self.segments().live_bytes()
+        self.segments.lock().live_bytes()
     }
 
     pub(super) fn log_bytes_max(&self) -> u64 {

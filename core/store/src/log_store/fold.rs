@@ -5,7 +5,7 @@ use super::{Log, Taking};
 use crate::{
     Lsn, StoreError, files::file_of, log::record_bytes, memtable::Folded, row::Share, stored::Stored,
 };
-use std::sync::{Arc, PoisonError, atomic::Ordering::Relaxed};
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 /// The active memtable is folded at `1 / FRESH_SHARE` of the memory limit. Two such memtables and two folded ones fit
 /// below the throttling threshold.
@@ -58,12 +58,12 @@ impl Log {
         self.until_durable(frozen.last).await?;
         let view = Arc::clone(&self.serving.view);
         let configs: Vec<_> =
-            self.layouts().iter().map(|layout| self.serving.config.log.for_layout(*layout)).collect();
+            self.layouts.lock().iter().map(|layout| self.serving.config.log.for_layout(*layout)).collect();
         let locations = Arc::clone(&self.locations);
         let fold = move || {
             let last =
                 frozen.iter().map(|(_, whole)| whole.queued).max().expect("a frozen memtable has rows");
-            let locations = locations.lock().unwrap_or_else(PoisonError::into_inner).take_upto(last);
+            let locations = locations.lock().take_upto(last);
             view.fold(&frozen, |key, whole| {
                 if let Some(patch) = locations.patch(whole.queued) {
                     return Some(patch.clone());

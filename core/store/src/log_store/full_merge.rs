@@ -11,11 +11,12 @@ use crate::{
     FullMergeStats, RowKey, StoreError, TableId, Write, files::StoreFiles, log::io_error, totals::Counts,
 };
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rondel_proto::id::Position;
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
@@ -74,17 +75,17 @@ impl FullMerges {
     }
 
     pub(super) fn scheduled_from_ms(&self) -> u64 {
-        self.lock().scheduled_from_ms
+        self.state.lock().scheduled_from_ms
     }
 
     pub(super) fn stats(&self) -> FullMergeStats {
-        let state = self.lock();
+        let state = self.state.lock();
         FullMergeStats { is_running: state.requested.is_some() || state.running.is_some(), ..state.stats }
     }
 
     /// Returns the segment below which all are to be collected, and for whom.
     pub(super) fn log_goal(&self) -> Option<(u64, Initiator)> {
-        let state = self.lock();
+        let state = self.state.lock();
         let pass = state.running.as_ref()?;
         Some((pass.first_clean_segment?, pass.initiator))
     }
@@ -104,7 +105,7 @@ impl FullMerges {
     }
 
     pub(super) fn note_rewrite_failed(&self, number: usize) {
-        if let Some(pass) = &mut self.lock().running
+        if let Some(pass) = &mut self.state.lock().running
             && pass.files.as_mut().is_some_and(|files| files.remove(&number).is_some())
         {
             pass.failed_files += 1;
@@ -113,7 +114,7 @@ impl FullMerges {
 
     /// Begins a pass if one is requested or due, and returns whether it has. It replaces a running one.
     fn begin(&self, now_ms: u64) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         // A clock that was ahead must not postpone the schedule.
         state.scheduled_from_ms = state.scheduled_from_ms.min(now_ms);
         let is_due = state.running.is_none()
@@ -140,17 +141,13 @@ impl FullMerges {
     }
 
     fn with_files<T>(&self, change: impl FnOnce(&mut BTreeMap<usize, bool>) -> T) -> Option<T> {
-        self.lock().running.as_mut()?.files.as_mut().map(change)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, FullMergeState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().running.as_mut()?.files.as_mut().map(change)
     }
 }
 
 impl Log {
     pub(super) fn request_full_merge(&self, initiator: Initiator) {
-        let mut state = self.full_merges.lock();
+        let mut state = self.full_merges.state.lock();
         state.requested = state.requested.max(Some(initiator));
         drop(state);
         self.collect.notify_one();
@@ -163,17 +160,17 @@ impl Log {
         }
         tracing::info!("began a full merge");
 
-        self.segments().reuse_only_from(u64::MAX);
+        self.segments.lock().reuse_only_from(u64::MAX);
         self.remove_surplus(0).await?;
         // After the first marker, no earlier batch is queued, and no used file is about to become a segment.
         self.write_marker().await?;
-        self.segments().request_clean_segment();
+        self.segments.lock().request_clean_segment();
         self.write_marker().await?;
 
-        let first_clean = self.segments().newest_durable();
-        self.segments().reuse_only_from(first_clean);
+        let first_clean = self.segments.lock().newest_durable();
+        self.segments.lock().reuse_only_from(first_clean);
         self.collector.retry_all();
-        if let Some(pass) = &mut self.full_merges.lock().running {
+        if let Some(pass) = &mut self.full_merges.state.lock().running {
             pass.first_clean_segment = Some(first_clean);
         }
         self.request_flush();
@@ -182,7 +179,7 @@ impl Log {
 
     async fn write_marker(&self) -> Result<(), StoreError> {
         let batch = vec![Write { at: MARKER_ROW, value: None }];
-        let enqueue = |lsn, changes: &[_]| self.queue().push(self.batch(lsn, changes));
+        let enqueue = |lsn, changes: &[_]| self.queue.lock().push(self.batch(lsn, changes));
         let lsn = self.serving.view.apply(batch, Counts::default(), enqueue)?;
 
         self.write.notify_one();
@@ -196,13 +193,13 @@ impl Log {
         upkeep: &mut Upkeep,
     ) -> Result<(), StoreError> {
         let Some((first_clean, _)) = self.full_merges.log_goal() else { return Ok(()) };
-        if self.segments().oldest_needed() < first_clean {
+        if self.segments.lock().oldest_needed() < first_clean {
             return Ok(());
         }
         let segments = self.segments_before(first_clean);
 
         let (number, began_ms, retained_files) = {
-            let mut state = self.full_merges.lock();
+            let mut state = self.full_merges.state.lock();
             let is_same = |pass: &&mut Pass| pass.first_clean_segment == Some(first_clean);
             let Some(pass) = state.running.as_mut().filter(is_same) else { return Ok(()) };
             let left = pass.files.get_or_insert_with(|| {
@@ -222,7 +219,7 @@ impl Log {
         };
 
         self.record_full_merge(files, began_ms).await?;
-        let mut state = self.full_merges.lock();
+        let mut state = self.full_merges.state.lock();
         if state.running.take_if(|pass| pass.number == number).is_some() {
             state.scheduled_from_ms = began_ms;
             state.stats.completed += 1;

@@ -22,7 +22,7 @@ use crate::{
 use bytes::Bytes;
 use rondel_env::BoxFuture;
 use std::{
-    sync::{Arc, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -151,7 +151,7 @@ impl Log {
         self.gaps.replace(number, loss);
         self.count_runs(&new);
         self.serving.counts.file_bytes.store(new.bytes(), Relaxed);
-        *self.aside.lock().unwrap_or_else(PoisonError::into_inner) = new.aside().to_vec();
+        *self.aside.lock() = new.aside().to_vec();
 
         let old = std::mem::replace(files, Arc::clone(&new));
         let view = Arc::clone(&self.serving.view);
@@ -170,7 +170,7 @@ impl Log {
 
     /// Persists pending `lose_all` requests in every data file. Returns whether there were any.
     pub(super) async fn note_lost(&self, files: &Arc<StoreFiles>) -> Result<bool, StoreError> {
-        let losers = std::mem::take(&mut *self.losers.lock().unwrap_or_else(PoisonError::into_inner));
+        let losers = std::mem::take(&mut *self.losers.lock());
         if losers.is_empty() {
             return Ok(false);
         }
@@ -205,7 +205,7 @@ impl Log {
 
     /// Durably clears the rebuilt ranges in their data files. Returns whether there were any.
     pub(super) async fn note_filled(&self, files: &Arc<StoreFiles>) -> Result<bool, StoreError> {
-        let filled = std::mem::take(&mut *self.filled.lock().unwrap_or_else(PoisonError::into_inner));
+        let filled = std::mem::take(&mut *self.filled.lock());
         if filled.is_empty() {
             return Ok(false);
         }

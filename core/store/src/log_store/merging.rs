@@ -14,11 +14,12 @@ use crate::{
     space::{WorkRoom, slow_at},
     tables::{Layout, Tables},
 };
+use parking_lot::MutexGuard;
 use std::{
     cmp::Reverse,
     collections::BTreeMap,
     ops::Range,
-    sync::{Arc, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 use tokio::sync::oneshot::{self, error::TryRecvError};
@@ -311,7 +312,7 @@ impl Log {
         stats.is_converting = stats.btree_files > 0 && files.layout() == Layout::Runs;
         self.runs_max.store(stats.runs_max, Relaxed);
         drop(stats);
-        *self.layouts() = files.all().iter().map(|file| file.layout()).collect();
+        *self.layouts.lock() = files.all().iter().map(|file| file.layout()).collect();
 
         // The configured reserve covers the merges of files of the smallest size.
         let folder = files.run_folder();
@@ -321,7 +322,7 @@ impl Log {
     }
 
     pub(super) fn run_stats(&self) -> MutexGuard<'_, RunStats> {
-        self.run_stats.lock().unwrap_or_else(PoisonError::into_inner)
+        self.run_stats.lock()
     }
 
     /// Returns the delay that lets writers settle at the rate which flushes and merges sustain.

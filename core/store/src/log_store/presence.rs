@@ -42,7 +42,7 @@ impl Log {
     pub(super) async fn check_needed_segments(&self) -> Result<(), StoreError> {
         self.check_truncation().await??;
 
-        let needed: Vec<_> = self.segments().needed_files().collect();
+        let needed: Vec<_> = self.segments.lock().needed_files().collect();
         let deleted = self.serving.block(move || Ok(needed.into_iter().find(NamedFile::is_deleted))).await?;
         deleted.map_or(Ok(()), |file| Err(DeletedError(file.path).into()))
     }
@@ -60,7 +60,7 @@ impl Log {
 
     /// Checks the needed segments. The outer error means that the check could not run.
     async fn check_truncation(&self) -> Result<Result<(), TruncatedError>, StoreError> {
-        let needed = self.segments().needed_ends();
+        let needed = self.segments.lock().needed_ends();
         self.serving
             .block(move || Ok(needed.iter().try_for_each(|(file, end)| file.check_reaches(*end))))
             .await
@@ -94,18 +94,18 @@ impl Log {
     /// Returns the files that are always open, in the order in which to restore them. The newest segment is first: after
     /// an interrupted restore, recovery notices that older segments are missing, but not that newer ones are.
     fn open_files(&self, files: &StoreFiles) -> Vec<NamedFile> {
-        let mut open: Vec<_> = self.segments().needed_files().rev().collect();
+        let mut open: Vec<_> = self.segments.lock().needed_files().rev().collect();
         open.extend(files.named());
         open
     }
 
     fn missing_retained_segment(&self, files: &StoreFiles) -> Option<PathBuf> {
-        let mut next = *self.segments().kept().keys().next()?;
+        let mut next = *self.segments.lock().kept().keys().next()?;
         let listed = self.serving.env.disk().list(&files.directory().join("log")).ok()?;
         let present: BTreeSet<_> = listed.into_iter().map(PathBuf::into_os_string).collect();
 
         loop {
-            let segments = self.segments();
+            let segments = self.segments.lock();
             let mut retained = segments.kept().range(next..);
             let mut paths = retained.by_ref().take(SEGMENTS_PER_TURN).map(|(_, segment)| &segment.path);
             if let Some(missing) = paths.find(|path| !present.contains(path.as_os_str())) {

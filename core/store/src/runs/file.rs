@@ -16,10 +16,11 @@ use super::{
 };
 use crate::{StoreError, reading::ReadMode, stored::is_of_rows};
 
+use parking_lot::Mutex;
 use std::{
     collections::BTreeSet,
     ops::Range,
-    sync::{Arc, Mutex, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
 };
 
 const PAGE_BYTES: u64 = 4096;
@@ -174,7 +175,7 @@ impl RunFile {
         }
 
         let block = Arc::new(load()?);
-        self.cached_blocks.lock().unwrap_or_else(PoisonError::into_inner).insert(offset);
+        self.cached_blocks.lock().insert(offset);
         self.folder.cache.insert((self.layout.id, offset), CachedFrame::Block(Arc::clone(&block)));
         Ok(block)
     }
@@ -221,7 +222,7 @@ impl Drop for RunFile {
         for section in &self.sections {
             self.folder.cache.remove(&self.index_key(section));
         }
-        for offset in &*self.cached_blocks.get_mut().unwrap_or_else(PoisonError::into_inner) {
+        for offset in &*self.cached_blocks.get_mut() {
             self.folder.cache.remove(&(self.layout.id, *offset));
         }
     }

@@ -2,6 +2,7 @@
 
 use super::{block::Block, index::BlockIndex};
 use crate::{StoreConfig, redb_file::Writing};
+use parking_lot::Mutex;
 use quick_cache::{
     OptionsBuilder, Weighter,
     sync::{Cache, DefaultLifecycle},
@@ -13,7 +14,7 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
@@ -115,7 +116,7 @@ impl RunFolder {
         load: impl FnOnce() -> Result<Block, E>,
     ) -> Result<Arc<Block>, E> {
         let slot = &self.recent_blocks[(FxBuildHasher.hash_one(address) >> 32) as usize % RECENT_BLOCKS];
-        if let Some((known, block)) = &*slot.lock().unwrap_or_else(PoisonError::into_inner)
+        if let Some((known, block)) = &*slot.lock()
             && *known == address
         {
             return Ok(Arc::clone(block));
@@ -123,7 +124,7 @@ impl RunFolder {
 
         let block = Arc::new(load()?);
         if block.memory_bytes() <= RECENT_BLOCK_BYTES_MAX {
-            *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some((address, Arc::clone(&block)));
+            *slot.lock() = Some((address, Arc::clone(&block)));
         }
         Ok(block)
     }

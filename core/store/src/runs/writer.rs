@@ -12,11 +12,9 @@ use super::{
 use crate::{
     StoreError, key::table_and_position, log::io_error, reading::open_error, stamp::Stamp, stored::is_of_rows,
 };
+use parking_lot::Mutex;
 use rondel_env::File;
-use std::{
-    path::PathBuf,
-    sync::{Arc, Mutex},
-};
+use std::{path::PathBuf, sync::Arc};
 
 /// The compressed size that blocks aim at. A lookup reads and expands one block.
 const BLOCK_BYTES: u64 = 7 << 10;

@@ -1,6 +1,6 @@
 //! Recounting: derives a data file's leaf hashes and key prefix totals from its rows.
 
-use super::{Counted, Layout, ROWS_PER_TURN, Rows, Tables, Transaction, guarded, lock};
+use super::{Counted, Layout, ROWS_PER_TURN, Rows, Tables, Transaction, guarded};
 use crate::{
     Families, RowKey, StoreError,
     hash_tree::{SumChange, Sums},
@@ -66,7 +66,7 @@ impl Tables {
 
     /// Returns the file's leaf hashes.
     pub(crate) fn sums(&self) -> Sums {
-        lock(&self.sums).get().clone()
+        self.sums.lock().get().clone()
     }
 
     /// Returns whether the totals are unknown until the next recount.
@@ -88,7 +88,7 @@ impl Tables {
         }
 
         let RowDeltas { sums: counted, totals, .. } = self.count_rows()?;
-        let differ = lock(&self.sums).replace(counted);
+        let differ = self.sums.lock().replace(counted);
         if differ {
             self.begin()?.commit()?;
         }
@@ -102,8 +102,8 @@ impl Tables {
 
 impl Transaction {
     pub(super) fn apply(&self, RowDeltas { sums, totals, values }: RowDeltas<'_>) -> Result<(), StoreError> {
-        values.into_iter().for_each(|(segment, growth)| self.live_values().change(segment, growth));
-        lock(&self.sums).add(&sums);
+        values.into_iter().for_each(|(segment, growth)| self.live_values.lock().change(segment, growth));
+        self.sums.lock().add(&sums);
         if self.counts_totals() {
             self.flaw.noted(guarded(|| totals.keep(&self.redb, self.layout)))
         } else {
@@ -117,7 +117,7 @@ impl Transaction {
             let rows = self.redb.open_table(Layout::Plain.table())?;
             for row in rows.iter()? {
                 let (key, stored) = row?;
-                lock(&self.sums).change(share_of(key.value(), stored.value()));
+                self.sums.lock().change(share_of(key.value(), stored.value()));
             }
             Ok(())
         }))

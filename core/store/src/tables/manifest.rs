@@ -5,7 +5,7 @@
 //! whatever writers report, and replaying a write changes nothing. Filters answer for new keys, and the block of an
 //! overwritten row is usually in the page cache, because the writer has just read it.
 
-use super::{Layout, Tables, Transaction, counting::RowDeltas, guarded, lock};
+use super::{Layout, Tables, Transaction, counting::RowDeltas, guarded};
 use crate::{
     StoreError, TableId,
     key::table_and_position,
@@ -18,11 +18,9 @@ use crate::{
     stored::Stored,
 };
 use bytes::Bytes;
+use parking_lot::Mutex;
 use redb::{ReadableDatabase as _, TableDefinition, WriteTransaction};
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Two tables, and so two pages, hold the list of runs under [`LIST_KEY`]. Without the list, all rows would be lost.
 pub(super) const LISTS: [TableDefinition<'static, &[u8], &[u8]>; 2] =
@@ -75,7 +73,7 @@ impl Tables {
 
     /// Returns the runs as of the last commit, or `None` if the rows are in a B-tree.
     pub(crate) fn runs(&self) -> Option<Arc<RunSet>> {
-        self.runs.as_ref().map(|runs| Arc::clone(&lock(&runs.set)))
+        self.runs.as_ref().map(|runs| Arc::clone(&runs.set.lock()))
     }
 
     /// # Panics
@@ -191,12 +189,12 @@ impl Tables {
         change: impl FnOnce(&mut RunSet) -> T,
     ) -> Result<T, StoreError> {
         let current = &self.current_runs().set;
-        let mut runs = RunSet::clone(&lock(current));
+        let mut runs = RunSet::clone(&current.lock());
         let outcome = change(&mut runs);
 
         self.noted(guarded(|| write_list(&transaction.redb, &runs)))?;
         transaction.commit()?;
-        *lock(current) = Arc::new(runs);
+        *current.lock() = Arc::new(runs);
         Ok(outcome)
     }
 }

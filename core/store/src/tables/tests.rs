@@ -131,7 +131,7 @@ fn sums_that_have_rotted_are_found_from_the_rows() {
     assert!(!file.recount().unwrap().were_wrong);
     for position in [5 << 56, 200 << 56] {
         let rot = SumChange { table: TableId(16), position: Position(position), n: 3, by: 1 };
-        lock(&file.sums).change([rot]);
+        file.sums.lock().change([rot]);
     }
     assert!(file.recount().unwrap().were_wrong);
     assert!(!file.recount().unwrap().were_wrong);

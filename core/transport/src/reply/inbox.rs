@@ -3,10 +3,11 @@
 //! A channel would allocate and initialize a block of 32 slots for each request.
 
 use super::{Outcome, Recipient, ReplyTo, ResponseCollector};
+use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 use std::{
     future::poll_fn,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Poll, Waker},
 };
 
@@ -27,6 +28,9 @@ impl InboxItem for (usize, Option<Outcome>) {
 }
 
 struct SharedQueue<T>(Mutex<Queue<T>>);
+
+// The released API is unwind safe, which the locks of `parking_lot` are not.
+impl<T> std::panic::RefUnwindSafe for SharedQueue<T> {}
 
 struct Queue<T> {
     items: SmallVec<[T; 4]>,
@@ -96,7 +100,7 @@ impl<T> SharedQueue<T> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue<T>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

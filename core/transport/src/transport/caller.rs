@@ -11,7 +11,6 @@ use super::{
     greeting::{CommonMessages, GreetingError, receive_hello, send_hello},
     lane::{FrameReader, Lane, Outgoing, ReadFailure, write_lane},
     link::{LARGE_FRAME_TIMEOUT, STREAM_LANE, STREAM_OWN, STREAM_TUNNEL},
-    lock,
     peers::{Called, Refusal, Traffic},
     quic, relay,
     shared::Shared,
@@ -20,6 +19,7 @@ use super::{
 };
 use crate::reply::{Accepted, Failure, FailureCode, Outcome, ReplyTo};
 use bytes::{BufMut, Bytes, BytesMut};
+use parking_lot::Mutex;
 use quinn::{Connection, Incoming, RecvStream, SendStream};
 use rondel_proto::{
     frame::{
@@ -32,7 +32,7 @@ use rondel_proto::{
 use rustls::pki_types::CertificateDer;
 use std::{
     sync::{
-        Arc, Mutex, OnceLock, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
@@ -283,14 +283,14 @@ impl Caller {
 
     /// Lets the streams end when their queues are empty.
     pub(super) fn finish(&self) {
-        for lane in lock(&self.lanes).iter() {
+        for lane in self.lanes.lock().iter() {
             lane.close();
         }
     }
 
     /// Drops all queued and future replies.
     pub(super) fn abandon(&self) {
-        for lane in lock(&self.lanes).iter() {
+        for lane in self.lanes.lock().iter() {
             lane.abandon();
         }
     }
@@ -332,7 +332,7 @@ impl Caller {
             return;
         }
         match kind[0] {
-            STREAM_LANE if lock(&self.lanes).len() < LANES_MAX => {
+            STREAM_LANE if self.lanes.lock().len() < LANES_MAX => {
                 self.serve_lane(sender, receiver, false).await
             }
             STREAM_OWN if self.member() => {
@@ -357,7 +357,7 @@ impl Caller {
     /// Serves a shared stream until it ends.
     async fn serve_lane(self: Arc<Self>, sender: SendStream, receiver: RecvStream, control: bool) {
         let lane = Arc::new(Lane::new());
-        lock(&self.lanes).push(lane.clone());
+        self.lanes.lock().push(lane.clone());
         self.spawn_writer(&lane, sender);
         let env = &self.shared.env;
         let mut frames = FrameReader::new(env, receiver, FRAME_INLINE_BYTES_MAX, self.traffic.clone());

@@ -1,10 +1,10 @@
 //! In-flight request table of one connection. Each request gets exactly one outcome: the peer's reply, `Expired`, or
 //! the reason why the connection closed. Before that, a write may be notified once that it is in the peer's memory.
 
-use super::lock;
 use crate::reply::{Failure, FailureCode, ReplyTo};
+use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
-use std::{sync::Mutex, time::Instant};
+use std::time::Instant;
 
 /// Pending requests, by correlation id.
 pub(super) struct InFlight {
@@ -32,7 +32,7 @@ impl InFlight {
 
     /// Registers a request and returns its correlation id. Returns `None` after failing a request that is refused.
     pub(super) fn insert(&self, reply: ReplyTo, deadline: Instant) -> Option<u64> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let refusal = match &state.closed {
             Some(failure) => Some(failure.clone()),
             None if state.waiting.len() >= self.entries_max => {
@@ -53,13 +53,13 @@ impl InFlight {
 
     /// Removes a request and returns its reply handle; `None` if it has expired.
     pub(super) fn take(&self, correlation: u64) -> Option<ReplyTo> {
-        lock(&self.state).waiting.remove(&correlation).map(|waiting| waiting.reply)
+        self.state.lock().waiting.remove(&correlation).map(|waiting| waiting.reply)
     }
 
     /// Notifies the requester that its write is in the peer's memory. The request stays pending.
     pub(super) fn accepted(&self, correlation: u64) {
         let accepted =
-            lock(&self.state).waiting.get_mut(&correlation).and_then(|it| it.reply.take_accepted());
+            self.state.lock().waiting.get_mut(&correlation).and_then(|it| it.reply.take_accepted());
         if let Some(accepted) = accepted {
             accepted();
         }
@@ -67,7 +67,7 @@ impl InFlight {
 
     /// Fails the expired requests, and returns the next deadline.
     pub(super) fn expire(&self, now: Instant) -> Option<Instant> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let due = |(_, waiting): &(&u64, &Waiting)| waiting.deadline <= now;
         let mut expired: Vec<u64> =
             state.waiting.iter().filter(due).map(|(correlation, _)| *correlation).collect();
@@ -83,7 +83,7 @@ impl InFlight {
 
     /// Fails all pending requests with `why`, in the order of sending, and all later ones too.
     pub(super) fn close(&self, why: &Failure) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.closed.get_or_insert_with(|| why.clone());
         let mut lost: Vec<(u64, Waiting)> = state.waiting.drain().collect();
         drop(state);
@@ -94,7 +94,7 @@ impl InFlight {
     }
 
     pub(super) fn len(&self) -> usize {
-        lock(&self.state).waiting.len()
+        self.state.lock().waiting.len()
     }
 }
 

@@ -4,16 +4,13 @@
 //! and passes that to QUIC in one write. Batches thus grow with the load, without a timer. The reader likewise fills
 //! one buffer and splits frames from it without copying.
 
-use super::{lock, peers::Traffic};
+use super::peers::Traffic;
 use crate::env::Env;
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use quinn::{RecvStream, SendStream, WriteError};
 use rondel_proto::frame::{Frame, FrameError, take_frame};
-use std::{
-    mem,
-    sync::{Arc, Mutex},
-    time::Instant,
-};
+use std::{mem, sync::Arc, time::Instant};
 use tokio::{io::AsyncReadExt as _, sync::Notify};
 
 /// A batch is written once it reaches this size.
@@ -47,7 +44,7 @@ impl<T> Lane<T> {
 
     /// Queues an item; dropped if the lane is closed.
     pub(super) fn push(&self, item: T) {
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         if !queue.open {
             return;
         }
@@ -61,13 +58,13 @@ impl<T> Lane<T> {
 
     /// Closes the lane to new items. Queued items are still sent.
     pub(super) fn close(&self) {
-        lock(&self.queue).open = false;
+        self.queue.lock().open = false;
         self.bell.notify_one();
     }
 
     /// Closes the lane and drops what is queued.
     pub(super) fn abandon(&self) {
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         queue.open = false;
         let items = mem::take(&mut queue.items);
         drop(queue);
@@ -78,7 +75,7 @@ impl<T> Lane<T> {
     pub(super) async fn drain(&self, batch: &mut Vec<T>) -> bool {
         loop {
             {
-                let mut queue = lock(&self.queue);
+                let mut queue = self.queue.lock();
                 if !queue.items.is_empty() {
                     mem::swap(&mut queue.items, batch);
                     return true;
@@ -92,7 +89,7 @@ impl<T> Lane<T> {
             let mut before = 0;
             for _ in 0..YIELDS_MAX {
                 tokio::task::yield_now().await;
-                let queued = lock(&self.queue).items.len();
+                let queued = self.queue.lock().items.len();
                 if mem::replace(&mut before, queued) == queued {
                     break;
                 }

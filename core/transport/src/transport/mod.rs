@@ -66,7 +66,7 @@ use shared::Shared;
 use std::{
     fmt, io,
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tls::Tls;
@@ -421,9 +421,4 @@ impl Transport {
     pub async fn close(&self, drain: Duration) {
         self.0.shared.close(drain).await;
     }
-}
-
-/// Locks a mutex and ignores poisoning: a panic under these locks leaves plain, usable data.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -5,7 +5,7 @@ use super::{
     dial::Detours,
     greeting::CommonMessages,
     link::{self, Disconnect, Link, Target},
-    lock, mtu_probe,
+    mtu_probe,
     path::PathHistory,
     reroute,
     shared::Shared,
@@ -16,6 +16,7 @@ use crate::{
     env::{Backoff, Rng},
     reply::{Failure, FailureCode},
 };
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use rondel_proto::{
     hello::Hello,
     id::{Lineage, NodeId},
@@ -25,7 +26,7 @@ use std::{
     net::SocketAddr,
     pin::pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -151,21 +152,21 @@ pub(super) struct Peers(RwLock<BTreeMap<NodeId, Arc<Remote>>>);
 
 impl Peers {
     pub(super) fn get(&self, node: NodeId) -> Option<Arc<Remote>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(&node).cloned()
+        self.0.read().get(&node).cloned()
     }
 
     pub(super) fn all(&self) -> Vec<Arc<Remote>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.0.read().values().cloned().collect()
     }
 
     /// Returns the member that has this certificate.
     pub(super) fn owner_of(&self, fingerprint: &Fingerprint) -> Option<NodeId> {
-        let peers = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.0.read();
         peers.values().find(|remote| remote.at().fingerprint == *fingerprint).map(|remote| remote.node)
     }
 
     pub(super) fn len(&self) -> usize {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).len()
+        self.0.read().len()
     }
 
     /// Whether `node` is a member with this certificate.
@@ -175,7 +176,7 @@ impl Peers {
 
     /// Replaces the membership, and closes the links to peers that were removed or changed their certificate.
     pub(super) fn set(&self, members: &[Peer], mut rng: impl FnMut() -> Rng) {
-        let mut peers = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut peers = self.0.write();
         let wanted: BTreeMap<NodeId, Peer> = members.iter().map(|peer| (peer.node, *peer)).collect();
         let mut gone = Vec::new();
         peers.retain(|node, remote| {
@@ -226,7 +227,7 @@ impl Called {
     pub(super) fn by(remote: &Arc<Remote>, progress: &Arc<Progress>) -> Self {
         // The peer has probably abandoned its earlier connections, and no idle timeout closes them.
         remote.verify_callers();
-        let mut callers = lock(&remote.callers);
+        let mut callers = remote.callers.lock();
         remote.connections.fetch_add(1, Ordering::Relaxed);
         callers.push(progress.clone());
         Self(remote.clone(), progress.clone())
@@ -235,7 +236,7 @@ impl Called {
 
 impl Drop for Called {
     fn drop(&mut self) {
-        let mut callers = lock(&self.0.callers);
+        let mut callers = self.0.callers.lock();
         if callers.last().is_some_and(|newest| Arc::ptr_eq(newest, &self.1)) {
             self.0.connections.fetch_add(1, Ordering::Relaxed);
         }
@@ -289,7 +290,7 @@ impl Remote {
     }
 
     fn at(&self) -> Peer {
-        lock(&self.state).at
+        self.state.lock().at
     }
 
     pub(super) fn target(&self) -> Target {
@@ -298,31 +299,31 @@ impl Remote {
     }
 
     pub(super) fn history(&self) -> MutexGuard<'_, PathHistory> {
-        lock(&self.history)
+        self.history.lock()
     }
 
     pub(super) fn last_common(&self) -> MutexGuard<'_, CommonMessages> {
-        lock(&self.last_common)
+        self.last_common.lock()
     }
 
     pub(super) fn suggested_relay(&self) -> Option<NodeId> {
-        lock(&self.state).relay
+        self.state.lock().relay
     }
 
     pub(super) fn suggest_relay(&self, relay: NodeId) {
-        lock(&self.state).relay = Some(relay);
+        self.state.lock().relay = Some(relay);
     }
 
     pub(super) fn forget_failures(&self) {
         self.history().failure = None;
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.attempts = 0;
         state.not_before = None;
     }
 
     /// Updates the address and certificate. Returns whether the certificate changed.
     fn moved_to(&self, at: Peer) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.at != at {
             state.attempts = 0;
             state.not_before = None;
@@ -333,7 +334,7 @@ impl Remote {
     }
 
     fn cut(&self, removed: bool) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.removed |= removed;
         let link = state.link.take();
         drop(state);
@@ -344,7 +345,7 @@ impl Remote {
 
     /// Closes the link to a peer that has been marked down, which fails its pending requests.
     pub(super) fn give_up(&self) {
-        let link = lock(&self.state).link.take();
+        let link = self.state.lock().link.take();
         if let Some(link) = link {
             link.end(close::NORMAL, "the peer is seen to be down");
         }
@@ -353,7 +354,7 @@ impl Remote {
 
     /// Pings the peer on all its connections.
     pub(super) fn verify(&self) {
-        let link = lock(&self.state).link.clone();
+        let link = self.state.lock().link.clone();
         if let Some(progress) = link.as_ref().and_then(|link| link.progress()) {
             progress.verify();
         }
@@ -361,7 +362,7 @@ impl Remote {
     }
 
     fn verify_callers(&self) {
-        let callers = lock(&self.callers).clone();
+        let callers = self.callers.lock().clone();
         callers.iter().for_each(Progress::verify);
     }
 
@@ -379,7 +380,7 @@ impl Remote {
         shared: &Arc<Shared>,
         detours: Detours,
     ) -> Result<Arc<Link>, Failure> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if let Some(link) = &state.link
             && !link.ended()
         {
@@ -445,7 +446,7 @@ impl Remote {
 
     /// Makes `successor` the current link, if it is up and `old` is still current. Returns whether it did.
     pub(super) fn replace(&self, old: &Arc<Link>, successor: &Arc<Link>) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let replaces =
             successor.connected() && state.link.as_ref().is_some_and(|link| Arc::ptr_eq(link, old));
         if replaces {
@@ -457,16 +458,16 @@ impl Remote {
 
     /// Whether `link` is the current link.
     pub(super) fn uses(&self, link: &Arc<Link>) -> bool {
-        lock(&self.state).link.as_ref().is_some_and(|current| Arc::ptr_eq(current, link))
+        self.state.lock().link.as_ref().is_some_and(|current| Arc::ptr_eq(current, link))
     }
 
     /// Whether a link is up or being dialled.
     pub(super) fn has_link(&self) -> bool {
-        lock(&self.state).link.is_some()
+        self.state.lock().link.is_some()
     }
 
     pub(super) fn connected_link(&self) -> Option<Arc<Link>> {
-        lock(&self.state).link.clone().filter(|link| link.connected())
+        self.state.lock().link.clone().filter(|link| link.connected())
     }
 
     /// Returns the current link if it is up, needs no relay and has not stalled.
@@ -484,7 +485,7 @@ impl Remote {
     ) {
         shared.remove_link(link);
         let now = shared.env.now();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.link.as_ref().is_none_or(|current| !Arc::ptr_eq(current, link)) {
             return; // Dropped on purpose, or replaced.
         }
@@ -514,7 +515,7 @@ impl Remote {
     /// Handles an inbound connection from the peer: clears the backoff, and closes a link to a process with another
     /// nonce.
     pub(super) fn alive(&self, nonce: u64) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.not_before = None;
         let stale = state.link.take_if(|link| link.nonce().is_some_and(|other| other != nonce));
         drop(state);
@@ -529,19 +530,19 @@ impl Remote {
     }
 
     pub(super) fn run(&self) -> Option<(u64, u64)> {
-        lock(&self.state).link.as_ref().filter(|link| link.connected())?.run()
+        self.state.lock().link.as_ref().filter(|link| link.connected())?.run()
     }
 
     /// See [`Transport::connection_to`](super::Transport::connection_to).
     pub(super) fn connection(&self) -> Option<u64> {
         let link = self.connected_link()?;
-        let caller = lock(&self.callers).last().cloned()?;
+        let caller = self.callers.lock().last().cloned()?;
         let (outbound, inbound) = (link.progress()?.unbroken_period(), caller.unbroken_period());
         Some((self.connections.load(Ordering::Relaxed) << 32) + outbound? + inbound?)
     }
 
     pub(super) fn stats(&self) -> PeerStats {
-        let link = lock(&self.state).link.clone();
+        let link = self.state.lock().link.clone();
         PeerStats {
             node: self.node,
             connected: link.as_ref().is_some_and(|link| link.connected()),
@@ -565,7 +566,7 @@ impl Remote {
     }
 
     fn has_failed_within(&self, period: Duration, now: Instant) -> bool {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let has_failed_lately = state.not_before.is_some_and(|at| now < at + period);
         has_failed_lately
             && state.attempts >= IN_A_ROW
@@ -573,12 +574,12 @@ impl Remote {
     }
 
     pub(super) fn is_on_other_lineage(&self) -> bool {
-        self.is_mismatched_members() && lock(&self.state).is_other_lineage
+        self.is_mismatched_members() && self.state.lock().is_other_lineage
     }
 
     /// Whether another node answers at the peer's address, or the peer belongs to another cluster.
     pub(super) fn is_mismatched_members(&self) -> bool {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         state.told && !state.link.as_ref().is_some_and(|link| link.connected())
     }
 }

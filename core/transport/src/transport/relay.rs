@@ -6,17 +6,18 @@
 
 use super::{
     budget::Budget,
-    lock, mtu_probe,
+    mtu_probe,
     shared::Shared,
     tunnel::{put_datagram, read_datagram},
     udp::{RECEIVE_BYTES_MAX, UdpFlow},
     watchdog::Progress,
 };
 use bytes::BytesMut;
+use parking_lot::Mutex;
 use quinn::{RecvStream, SendStream};
 use rondel_proto::id::NodeId;
 use std::{
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::io::{AsyncReadExt as _, BufReader};
@@ -64,7 +65,7 @@ impl RelayLimits {
     }
 
     pub(super) fn stats(&self) -> RelayStats {
-        let RateLimit { forwarded_bytes, dropped_bytes, .. } = *lock(&self.rate);
+        let RateLimit { forwarded_bytes, dropped_bytes, .. } = *self.rate.lock();
         RelayStats { open_tunnels: self.tunnels.used(), forwarded_bytes, dropped_bytes }
     }
 
@@ -72,7 +73,7 @@ impl RelayLimits {
     /// because only loss makes the sender's congestion control slow down.
     fn admit(&self, datagram: &[u8], now: Instant) -> bool {
         let bytes = datagram.len() as u64;
-        let mut rate = lock(&self.rate);
+        let mut rate = self.rate.lock();
         if rate.busy_until > now + BURST {
             rate.dropped_bytes += bytes;
             return false;

@@ -7,7 +7,7 @@ use super::{
     close,
     formats::MemberFormats,
     link::{Class, Link, Target},
-    lock, mtu_probe,
+    mtu_probe,
     peers::{Peers, Refusal, check_release, not_a_member, same_lineage},
     quic,
     relay::RelayLimits,
@@ -21,6 +21,7 @@ use crate::{
     reply::{Failure, FailureCode, ReplyTo},
 };
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
 use quinn::{AsyncUdpSocket, Endpoint};
 use rondel_proto::{
     frame::{FRAME_BYTES_MAX, Head},
@@ -31,7 +32,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     sync::{
-        Arc, Mutex, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
@@ -162,18 +163,18 @@ impl Shared {
 
     pub(super) async fn expire(&self) {
         let sweep = |now| {
-            let links = lock(&self.links).clone();
+            let links = self.links.lock().clone();
             links.iter().filter_map(|link| link.expire(now)).min()
         };
         self.sweep.run(&self.env, sweep).await;
     }
 
     pub(super) fn hello(&self) -> Arc<Hello> {
-        self.hello.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.hello.read().clone()
     }
 
     pub(super) fn tls(&self) -> Arc<Tls> {
-        self.tls.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.tls.read().clone()
     }
 
     /// Sets the certificate for new connections.
@@ -184,7 +185,7 @@ impl Shared {
     ) -> Result<(), StartError> {
         let tls = Tls::new(self.env.clone(), certificate_der, key_pkcs8_der);
         self.endpoint.set_server_config(Some(quic::server(&self.env, &self.config, &tls)?));
-        *self.tls.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(tls);
+        *self.tls.write() = Arc::new(tls);
         Ok(())
     }
 
@@ -193,7 +194,7 @@ impl Shared {
         let Identity { node, store, boot, nonce, .. } = self.identity;
         let hello = Arc::new(Hello { node, store, boot, nonce, ..hello });
         let before = {
-            let mut current = self.hello.write().unwrap_or_else(PoisonError::into_inner);
+            let mut current = self.hello.write();
             std::mem::replace(&mut *current, hello.clone())
         };
         // A node's first lineage contradicts nothing, so a bootstrapping cluster keeps its connections.
@@ -205,7 +206,7 @@ impl Shared {
     }
 
     pub(super) fn require_format(&self, format: u32) {
-        let is_any_older = lock(&self.formats).require(format);
+        let is_any_older = self.formats.lock().require(format);
         if is_any_older {
             self.disconnect(close::NORMAL, "this node requires a newer format now");
         }
@@ -213,7 +214,7 @@ impl Shared {
 
     pub(super) fn set_peers(&self, members: &[Peer]) {
         let nodes: BTreeSet<NodeId> = members.iter().map(|peer| peer.node).collect();
-        lock(&self.formats).keep_only(|node| nodes.contains(&node));
+        self.formats.lock().keep_only(|node| nodes.contains(&node));
 
         let others: Vec<Peer> =
             members.iter().filter(|peer| peer.node != self.identity.node).copied().collect();
@@ -247,7 +248,7 @@ impl Shared {
         match self.peers.owner_of(certificate) {
             Some(owner) if owner != theirs.node => Err(Refusal::Imposter { claimed: theirs.node }),
             Some(_) if same_lineage(ours, theirs) => {
-                lock(&self.formats).admit(theirs).map(|()| Standing::Member)
+                self.formats.lock().admit(theirs).map(|()| Standing::Member)
             }
             _ if *certificate == self.tls().fingerprint() => Err(Refusal::Imposter { claimed: theirs.node }),
             _ => Ok(Standing::Stranger),
@@ -266,7 +267,7 @@ impl Shared {
         if !same_lineage(ours, theirs) {
             return Err(Refusal::OtherLineage { ours: ours.lineage, theirs: theirs.lineage });
         }
-        lock(&self.formats).admit(theirs)
+        self.formats.lock().admit(theirs)
     }
 
     fn judge_self(&self, theirs: &Hello) -> Result<(), Refusal> {
@@ -314,17 +315,17 @@ impl Shared {
     }
 
     pub(super) fn add_link(&self, link: &Arc<Link>) {
-        lock(&self.links).push(link.clone());
+        self.links.lock().push(link.clone());
     }
 
     pub(super) fn remove_link(&self, link: &Arc<Link>) {
-        lock(&self.links).retain(|other| !Arc::ptr_eq(other, link));
+        self.links.lock().retain(|other| !Arc::ptr_eq(other, link));
     }
 
     /// Registers a caller, and closes the same node's oldest connection if it has too many. Returns false if there are
     /// too many non-members.
     pub(super) fn add_caller(&self, caller: &Arc<Caller>) -> bool {
-        let mut callers = lock(&self.callers);
+        let mut callers = self.callers.lock();
         let strangers = callers.values().filter(|other| !other.member()).map(|other| other.info.fingerprint);
         let strangers: BTreeSet<[u8; 32]> = strangers.collect();
         let is_new = !caller.member() && !strangers.contains(&caller.info.fingerprint);
@@ -347,11 +348,11 @@ impl Shared {
     }
 
     pub(super) fn remove_caller(&self, caller: &Caller) {
-        lock(&self.callers).remove(&caller.id);
+        self.callers.lock().remove(&caller.id);
     }
 
     fn callers(&self) -> Vec<Arc<Caller>> {
-        lock(&self.callers).values().cloned().collect()
+        self.callers.lock().values().cloned().collect()
     }
 
     pub(super) fn next_id(&self) -> u64 {
@@ -360,7 +361,7 @@ impl Shared {
 
     /// Rate-limits warnings about callers with a wrong identity, so that they can't flood the log.
     pub(super) fn may_warn(&self) -> bool {
-        let (mut warned, now) = (lock(&self.warned), self.env.now());
+        let (mut warned, now) = (self.warned.lock(), self.env.now());
         let may = warned.is_none_or(|at| now.saturating_duration_since(at) >= WARN_EVERY);
         if may {
             *warned = Some(now);
@@ -376,7 +377,7 @@ impl Shared {
         for caller in self.callers() {
             caller.close(code, why);
         }
-        let links = lock(&self.links).clone();
+        let links = self.links.lock().clone();
         for link in links {
             link.end(code, why);
         }
@@ -387,7 +388,7 @@ impl Shared {
         let until = self.env.now() + drain;
         let quiet = || {
             self.callers().iter().all(|caller| caller.quiet())
-                && lock(&self.links).iter().all(|link| link.in_flight() == 0)
+                && self.links.lock().iter().all(|link| link.in_flight() == 0)
         };
         self.wait_for(until, quiet).await;
         for caller in self.callers() {
@@ -411,7 +412,7 @@ impl Shared {
         self.closing.store(true, Ordering::Relaxed);
         self.disconnect(close::SHUTDOWN, "the node is shutting down");
         // Callers and this state reference each other, and aborted tasks do not break the cycle.
-        let callers = std::mem::take(&mut *lock(&self.callers));
+        let callers = std::mem::take(&mut *self.callers.lock());
         for caller in callers.values() {
             caller.abandon();
         }

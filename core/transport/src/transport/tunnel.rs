@@ -11,12 +11,12 @@
 
 use super::{
     link::{Link, STREAM_TUNNEL},
-    lock,
     quic::DETOUR_MTU_MAX,
     watchdog::Progress,
 };
 use crate::env::Env;
 use bytes::{BufMut as _, Bytes, BytesMut};
+use parking_lot::Mutex;
 use quinn::{
     AsyncUdpSocket, RecvStream, SendStream, UdpPoller,
     udp::{RecvMeta, Transmit},
@@ -26,7 +26,7 @@ use std::{
     io::{self, IoSliceMut},
     net::SocketAddr,
     pin::Pin,
-    sync::{Arc, Mutex},
+    sync::Arc,
     task::{Context, Poll, ready},
 };
 use tokio::{
@@ -137,7 +137,7 @@ impl AsyncUdpSocket for TunnelSocket {
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         // quinn would log an error for a socket that fails, so `TunnelClosed` reports the end instead.
-        let Some(datagram) = ready!(lock(&self.incoming).poll_recv(cx)) else { return Poll::Pending };
+        let Some(datagram) = ready!(self.incoming.lock().poll_recv(cx)) else { return Poll::Pending };
 
         let len = datagram.len().min(buffers[0].len());
         buffers[0][..len].copy_from_slice(&datagram[..len]);

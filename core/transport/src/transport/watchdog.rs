@@ -9,14 +9,15 @@
 //! A ping is an empty QUIC datagram, which flow control can't block. Earlier releases accept no datagrams. Their
 //! connections have QUIC's keep-alive and idle timeout, and are not sampled.
 
-use super::{TransportConfig, close, lock, quic::MTU_MIN};
+use super::{TransportConfig, close, quic::MTU_MIN};
 use crate::env::Env;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quinn::Connection;
 use std::{
     mem,
     sync::{
-        Arc, Mutex, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -87,14 +88,14 @@ impl Watchdog {
     /// Samples the connections in use, forever.
     pub(super) async fn run(&self) {
         loop {
-            while lock(&self.in_use).is_empty() {
+            while self.in_use.lock().is_empty() {
                 self.added.notified().await;
             }
             // A node that lacks CPU time reads its acknowledgements late.
             self.env.sleep(self.interval() * self.env.lag().slowdown()).await;
-            let mut sampled = mem::take(&mut *lock(&self.in_use));
+            let mut sampled = mem::take(&mut *self.in_use.lock());
             sampled.retain(|progress| progress.upgrade().is_some_and(|progress| progress.sample()));
-            lock(&self.in_use).append(&mut sampled);
+            self.in_use.lock().append(&mut sampled);
         }
     }
 
@@ -184,10 +185,10 @@ impl Progress {
         }
         let counts = self.counts();
         {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             (state.counts, state.silent_samples, state.was_busy) = (counts, 0, true);
         }
-        let mut in_use = lock(&self.watchdog.in_use);
+        let mut in_use = self.watchdog.in_use.lock();
         in_use.push(Arc::downgrade(self));
         if in_use.len() == 1 {
             self.watchdog.added.notify_one();
@@ -199,7 +200,7 @@ impl Progress {
         if self.has_keep_alive {
             return;
         }
-        let was_waiting = mem::replace(&mut lock(&self.state).awaits_ack, true);
+        let was_waiting = mem::replace(&mut self.state.lock().awaits_ack, true);
         self.note_use();
         if !was_waiting {
             self.ping();
@@ -213,7 +214,7 @@ impl Progress {
             return Some(0);
         }
         let (acked_at, gaps) = {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             (state.acked_at, state.gaps)
         };
         let silence = self.watchdog.env.now().saturating_duration_since(acked_at);
@@ -225,7 +226,7 @@ impl Progress {
 
     pub(super) fn is_stalled(&self) -> bool {
         let sampled = {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             (state.fruitless_samples >= STALLED_AFTER_SAMPLES).then_some(state.counts)
         };
 
@@ -248,12 +249,12 @@ impl Progress {
         if self.has_keep_alive {
             return Duration::ZERO;
         }
-        self.watchdog.env.now().saturating_duration_since(lock(&self.state).acked_at)
+        self.watchdog.env.now().saturating_duration_since(self.state.lock().acked_at)
     }
 
     /// Returns the packets of the last one to two loss periods.
     pub(super) fn recent_packets(&self) -> PacketCounts {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let PacketCounts { sent, lost } = state.counts.packets;
         let [start, _] = state.loss.starts;
         PacketCounts { sent: sent.saturating_sub(start.sent), lost: lost.saturating_sub(start.lost) }
@@ -265,7 +266,7 @@ impl Progress {
             return false;
         }
         let (counts, now) = (self.counts(), self.watchdog.env.now());
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let before = mem::replace(&mut state.counts, counts);
         let has_sent = counts.sent != before.sent;
         if counts.acks == before.acks {

@@ -22,6 +22,7 @@ use crate::{
     spec::{IndexSpec, IndexSpecs, Origin, PartSpec},
 };
 use bytes::Bytes;
+use parking_lot::RwLock;
 use rondel_buckets::Bucket;
 use rondel_core::{env::Env, local::Follower as _, store::StoreError};
 use rondel_fulltext::SegmentError;
@@ -30,7 +31,7 @@ use std::{
     io,
     path::PathBuf,
     sync::{
-        Arc, PoisonError, RwLock, RwLockReadGuard,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Instant,
@@ -80,7 +81,7 @@ impl Registry {
     pub(crate) fn get(&self, index: &str, origin: Origin, version: u64) -> Option<Arc<LocalIndex>> {
         let is_wanted =
             |part: &PartSpec| part.version == version && part.origin == origin && part.index == index;
-        self.read().values().find(|local| is_wanted(&local.part)).cloned()
+        self.by_stem.read().values().find(|local| is_wanted(&local.part)).cloned()
     }
 
     fn of(&self, part: &PartSpec) -> Option<Arc<LocalIndex>> {
@@ -102,7 +103,7 @@ impl Registry {
         }
 
         let prefix = bucket.prefix();
-        self.read().values().find(|local| local.follows(&prefix) && local.is_overloaded()).cloned()
+        self.by_stem.read().values().find(|local| local.follows(&prefix) && local.is_overloaded()).cloned()
     }
 
     /// Returns the largest generation whose segments a new part can begin with.
@@ -113,11 +114,11 @@ impl Registry {
                 && local.lock().is_open
                 && !local.is_corrupt.load(Relaxed)
         };
-        self.read().values().filter(is_usable).max_by_key(|local| local.lock().documents).cloned()
+        self.by_stem.read().values().filter(is_usable).max_by_key(|local| local.lock().documents).cloned()
     }
 
     fn insert(&self, index: Arc<LocalIndex>) {
-        let mut by_stem = self.by_stem.write().unwrap_or_else(PoisonError::into_inner);
+        let mut by_stem = self.by_stem.write();
         let earlier = by_stem
             .values()
             .filter(|it| it.part.index == index.part.index && it.part.origin == index.part.origin);
@@ -129,7 +130,7 @@ impl Registry {
 
     /// Forgets the parts whose files don't have one of these stems.
     pub(crate) fn retain(&self, stems: &BTreeSet<String>) {
-        let mut by_stem = self.by_stem.write().unwrap_or_else(PoisonError::into_inner);
+        let mut by_stem = self.by_stem.write();
         by_stem.retain(|stem, _| stems.contains(stem));
         self.has_parts.store(!by_stem.is_empty(), Relaxed);
     }
@@ -164,9 +165,5 @@ impl Registry {
         }
         rows.sort();
         rows
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<String, Arc<LocalIndex>>> {
-        self.by_stem.read().unwrap_or_else(PoisonError::into_inner)
     }
 }

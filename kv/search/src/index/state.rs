@@ -7,6 +7,7 @@ use crate::{
     spec::PartSpec,
 };
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use rondel_core::{
     env::{Env, wake_in_order},
     local::{Answer, Follower, Scope},
@@ -17,7 +18,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     ops::RangeInclusive,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -156,7 +157,7 @@ impl LocalIndex {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Changes the state, and wakes the searches that wait for it.

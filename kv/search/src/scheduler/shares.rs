@@ -1,8 +1,9 @@
 //! Fair shares of a limited resource.
 
+use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -15,6 +16,9 @@ pub struct Shares<K> {
     holders: Mutex<BTreeMap<K, Weak<Semaphore>>>,
     per_holder: usize,
 }
+
+// The released API is unwind safe, which the locks of `parking_lot` are not.
+impl<K> std::panic::RefUnwindSafe for Shares<K> {}
 
 /// A permit of [`Shares`], which is returned when it is dropped.
 #[derive(Debug)]
@@ -49,7 +53,7 @@ impl<K: Ord> Shares<K> {
     }
 
     fn semaphore_of(&self, holder: K) -> Arc<Semaphore> {
-        let mut holders = self.holders.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut holders = self.holders.lock();
         if let Some(semaphore) = holders.get(&holder).and_then(Weak::upgrade) {
             return semaphore;
         }

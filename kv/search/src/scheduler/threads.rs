@@ -1,11 +1,12 @@
 //! A pool of low-priority threads that run one task each, so that a task may block its thread.
 
 use futures_util::{FutureExt as _, task::ArcWake};
+use parking_lot::Mutex;
 use rondel_core::env::{BoxFuture, Env};
 use std::{
     panic::AssertUnwindSafe,
     pin::pin,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
     task::{Context, Poll},
     thread::{self, Thread},
 };
@@ -19,7 +20,7 @@ type IdleThreads = Mutex<Vec<oneshot::Sender<BoxFuture>>>;
 
 impl ThreadPool {
     pub(super) fn spawn(&self, env: &Env, task: BoxFuture) {
-        let idle = self.0.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let idle = self.0.lock().pop();
         if let Some(thread) = idle {
             return drop(thread.send(task));
         }
@@ -52,7 +53,7 @@ async fn serve(env: Env, pool: Weak<IdleThreads>, mut task: BoxFuture) {
 
         let (sender, next) = oneshot::channel();
         match pool.upgrade() {
-            Some(idle) => idle.lock().unwrap_or_else(PoisonError::into_inner).push(sender),
+            Some(idle) => idle.lock().push(sender),
             None => return,
         }
         let Ok(next) = next.await else { return };

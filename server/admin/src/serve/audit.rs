@@ -11,10 +11,11 @@ use axum::{
     response::Response,
 };
 use futures_util::TryStreamExt as _;
+use parking_lot::Mutex;
 use rondel_access::{JournalEntry, Permission};
 use rondel_server::{Guard, Principal, audit::Event};
 use serde_json::{Map, Value, json};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The fields that name the subject of a change, from the outermost inwards.
 const SUBJECT_FIELDS: &[&str] = &["type", "bucket", "index", "name", "user", "node"];
@@ -69,7 +70,7 @@ pub(super) async fn record<F: Future<Output = Response>>(
     let request = request.map(|original| copying(original, Arc::clone(&body)));
     let response = JournalEntry::observe(access_observer(guard.clone(), who.clone()), handle(request)).await;
 
-    let body = serde_json::from_slice(&body.lock().unwrap_or_else(PoisonError::into_inner));
+    let body = serde_json::from_slice(&body.lock());
     let body = redact(body.unwrap_or_default());
     let query = redact(Query::try_from_uri(&uri).map(|Query(fields)| fields).unwrap_or_default());
     let on = subject(&body).or_else(|| subject(&query));
@@ -110,7 +111,7 @@ fn result_of(status: StatusCode) -> &'static str {
 /// Returns a body that copies its first bytes while the handler reads them.
 fn copying(body: Body, copy: Arc<Mutex<Vec<u8>>>) -> Body {
     Body::from_stream(body.into_data_stream().inspect_ok(move |chunk| {
-        let mut copy = copy.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut copy = copy.lock();
         let room = BODY_BYTES_MAX - copy.len();
         copy.extend_from_slice(&chunk[..chunk.len().min(room)]);
     }))

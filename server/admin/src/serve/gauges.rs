@@ -3,11 +3,9 @@
 use super::{availability, capabilities, node::NodeAdmin};
 use crate::api::{availability::OutboundHold, capabilities::CapabilityState, vitals::Vitals};
 use metrics::{describe_gauge, gauge};
+use parking_lot::Mutex;
 use rondel_core::{Cluster, node::ReplicaFault};
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::BTreeSet;
 
 /// Publishes the gauges to the current recorder.
 #[derive(Debug, Default)]
@@ -90,7 +88,7 @@ impl Gauges {
 
     fn publish_capabilities(&self, node: &NodeAdmin, cluster: &Cluster) {
         let current = capabilities::of(node, cluster);
-        let mut published = self.capabilities.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut published = self.capabilities.lock();
         published.extend(current.iter().map(|capability| capability.name.clone()));
 
         for name in published.iter() {

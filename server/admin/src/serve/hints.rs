@@ -1,10 +1,11 @@
 //! The delivery rate of hinted handoff, from which its remaining time is estimated.
 
+use parking_lot::Mutex;
 use rondel_core::Cluster;
 use rondel_proto::id::NodeId;
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -34,7 +35,7 @@ impl Rates {
     }
 
     fn note(&self, at: Instant, hints: BTreeMap<NodeId, u64>) {
-        let mut counts = self.lock();
+        let mut counts = self.0.lock();
         counts.push_back(Count { at, hints });
         if counts.len() > COUNTS_MAX {
             counts.pop_front();
@@ -43,17 +44,13 @@ impl Rates {
 
     /// Returns the hints per second by which the backlog for a node has shrunk since its peak; 0 if it has not.
     pub(super) fn per_s(&self, node: NodeId) -> u64 {
-        let counts = self.lock();
+        let counts = self.0.lock();
         let hints = |count: &Count| count.hints.get(&node).copied().unwrap_or(0);
         let most = counts.iter().max_by_key(|count| (hints(count), count.at));
         let (Some(most), Some(last)) = (most, counts.back()) else { return 0 };
         let millis =
             u64::try_from(last.at.saturating_duration_since(most.at).as_millis()).unwrap_or(u64::MAX);
         ((hints(most) - hints(last)) * 1000).checked_div(millis).unwrap_or(0)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Count>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

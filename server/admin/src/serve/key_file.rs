@@ -3,12 +3,13 @@
 //! A missing or malformed file never stops the node. The store keeps the keys that it has, and the status reports the error.
 //! The same holds for a key that objects need, and that a new file lacks.
 
+use parking_lot::Mutex;
 use rondel_core::env::Env;
 use rondel_s3::{Fingerprint, Keyring, KeyringError, Store};
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -22,6 +23,10 @@ pub struct KeyFile {
     read_text: fn(&Path) -> io::Result<String>,
     last_load: Arc<Mutex<LoadOutcome>>,
 }
+
+// The released API is unwind safe, which the locks of `parking_lot` are not.
+impl std::panic::RefUnwindSafe for KeyFile {}
+impl std::panic::UnwindSafe for KeyFile {}
 
 /// What the last load has found wrong with a key file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -82,7 +87,7 @@ impl KeyFile {
             Err(error) => LoadOutcome { error: Some(error.to_string()), unsaved: Vec::new() },
         };
 
-        let mut recorded = self.last_load.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recorded = self.last_load.lock();
         if outcome == *recorded {
             return;
         }
@@ -96,6 +101,6 @@ impl KeyFile {
     }
 
     pub(super) fn last_load(&self) -> LoadOutcome {
-        self.last_load.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.last_load.lock().clone()
     }
 }

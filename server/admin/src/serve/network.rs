@@ -5,13 +5,13 @@ use crate::api::{
     network::{NetworkPath, PathState},
     status::NodeStatus,
 };
+use parking_lot::Mutex;
 use rondel_core::{
     Cluster,
     transport::{PeerPath, Route},
 };
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -28,7 +28,7 @@ impl NetworkProber {
     /// Pings the peers unless that was just done. A later status has the results.
     pub(super) fn probe(&self, cluster: &Cluster) {
         let now = cluster.env().now();
-        let mut probed_at = self.probed_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut probed_at = self.probed_at.lock();
         if probed_at.is_none_or(|at| now >= at + PROBE_INTERVAL) {
             *probed_at = Some(now);
             cluster.operator().probe_network();

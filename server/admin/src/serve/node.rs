@@ -32,6 +32,7 @@ use crate::{
 use axum::http::StatusCode;
 use metrics_exporter_prometheus::{PrometheusHandle, PrometheusRecorder};
 use nix::time::{ClockId, clock_gettime};
+use parking_lot::Mutex;
 use rondel_core::{
     consensus,
     env::Env,
@@ -49,7 +50,7 @@ use rondel_server::{Guard, NodeServices, delegation::Delegations, services::Serv
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 use tokio::sync::watch;
@@ -365,7 +366,7 @@ impl NodeAdmin {
     /// Returns the number of quarantined items on all members. It is cached for a minute, because the query is slow.
     async fn items_set_aside(&self, cluster: &Cluster) -> u64 {
         let now = cluster.env().now();
-        let known = *self.aside.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = *self.aside.lock();
         if let Some((at, items)) = known
             && now.saturating_duration_since(at) < ASIDE_EVERY
         {
@@ -373,7 +374,7 @@ impl NodeAdmin {
         }
         let asked = cluster.env().timeout(ASIDE_WITHIN, cluster.operator().quarantined()).await;
         let items = asked.map_or(0, |items| items.values().sum());
-        *self.aside.lock().unwrap_or_else(PoisonError::into_inner) = Some((now, items));
+        *self.aside.lock() = Some((now, items));
         items
     }
 
@@ -399,7 +400,7 @@ impl NodeAdmin {
 /// Publishes the number of hints for each member. Members without hints, including former members, are set to 0,
 /// because a gauge keeps its last value.
 fn tell_hints(told: &Mutex<BTreeSet<String>>, hints: BTreeMap<String, u64>) {
-    let mut told = told.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut told = told.lock();
     for gone in told.iter().filter(|member| !hints.contains_key(*member)) {
         metrics::gauge!(HINTS, "member" => gone.clone()).set(0.0);
     }

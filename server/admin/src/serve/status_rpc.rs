@@ -15,6 +15,7 @@ use crate::api::{
     status::{Connection, NodeStatus},
 };
 use futures_util::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use rondel_core::{
     Cluster, message,
     node::MemberState,
@@ -32,7 +33,7 @@ use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -47,6 +48,10 @@ const CONNECTIONS_MAX: usize = 16;
 /// A node's status and history, serialized for its peers. Clones share the content.
 #[derive(Clone, Default)]
 pub struct StatusCache(Arc<Mutex<Texts>>);
+
+// The released API is unwind safe, which the locks of `parking_lot` are not.
+impl std::panic::RefUnwindSafe for StatusCache {}
+impl std::panic::UnwindSafe for StatusCache {}
 
 impl fmt::Debug for StatusCache {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -308,7 +313,7 @@ impl StatusCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, Texts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

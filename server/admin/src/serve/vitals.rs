@@ -8,6 +8,7 @@ use nix::{
     sys::resource::{Resource, getrlimit},
     time::{ClockId, clock_gettime},
 };
+use parking_lot::Mutex;
 use rondel_core::{Cluster, node::Resources};
 use rondel_server::{
     admission::{Api, RequestKind},
@@ -17,7 +18,7 @@ use std::{
     collections::VecDeque,
     fs,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     thread,
     time::{Duration, Instant},
 };
@@ -105,12 +106,12 @@ struct Point {
 
 impl Watch {
     pub(super) fn vitals(&self) -> Vitals {
-        self.lock().vitals.clone()
+        self.0.lock().vitals.clone()
     }
 
     /// Returns the history of the last hour, by series.
     pub(super) fn past(&self) -> NodeHistory {
-        let seen = self.lock();
+        let seen = self.0.lock();
         let figures = SERIES.iter().map(|(name, of)| {
             let figures: Vec<Option<f64>> = seen.points.iter().map(of).collect();
             ((*name).to_owned(), figures)
@@ -131,7 +132,7 @@ impl Watch {
         dir: PathBuf,
         link_lag_max_s: u64,
     ) {
-        self.lock().vitals.link_lag_max_s = Some(link_lag_max_s);
+        self.0.lock().vitals.link_lag_max_s = Some(link_lag_max_s);
         let env = cluster.env().clone();
         let (began, started_often) = (env.now(), cluster.was_started_often());
         for look in 1.. {
@@ -151,17 +152,13 @@ impl Watch {
                 });
             }
             metrics.read(|snapshot| {
-                let mut seen = self.lock();
+                let mut seen = self.0.lock();
                 seen.look(snapshot, (now, running), hints, &machine, point_at_ms);
                 seen.vitals.started_often = started_often && running < STARTS_TOLD;
                 seen.vitals.hottest = hottest;
             });
             env.sleep_to_tick(LOOK_EVERY).await;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, WatchState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

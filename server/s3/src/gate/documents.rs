@@ -1,10 +1,8 @@
 //! A cache of buckets' parsed documents, so that a policy is not parsed for each request.
 
+use parking_lot::RwLock;
 use rondel_s3::Bucket;
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, PoisonError, RwLock},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 /// The cache is cleared when it has this many buckets.
 const CACHED_MAX: usize = 1_024;
@@ -24,14 +22,13 @@ impl<T> DocumentCache<T> {
     /// Returns the bucket's document, or `None` if it has none.
     pub(crate) fn get(&self, bucket: &Bucket, parse: impl FnOnce(&str) -> T) -> Option<Arc<T>> {
         let text = bucket.documents.get(self.name)?;
-        if let Some((known, parsed)) =
-            self.parsed.read().unwrap_or_else(PoisonError::into_inner).get(&bucket.id)
+        if let Some((known, parsed)) = self.parsed.read().get(&bucket.id)
             && known == text
         {
             return Some(Arc::clone(parsed));
         }
         let parsed = Arc::new(parse(text));
-        let mut all = self.parsed.write().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.parsed.write();
         if all.len() >= CACHED_MAX {
             all.clear();
         }

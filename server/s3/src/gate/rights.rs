@@ -3,10 +3,11 @@
 use super::{Action, Caller, Gate, Resource};
 use crate::policy::Context;
 use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use rondel_access::Denied;
 use rondel_s3::Bucket;
 use rondel_server::admission::Permit;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// What the gate has decided for one request. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -53,7 +54,7 @@ impl Decisions {
     }
 
     fn record(&self) -> MutexGuard<'_, Record> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

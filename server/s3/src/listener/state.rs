@@ -2,6 +2,7 @@
 
 use super::{body::TIMEOUT, routes::Route};
 use crate::{error::revoked, gate::Caller};
+use parking_lot::Mutex;
 use rondel_access::Principal;
 use rondel_server::{
     Guard,
@@ -14,7 +15,7 @@ use std::{
     convert::Infallible,
     future::{pending, poll_fn},
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     task::Poll,
@@ -74,7 +75,7 @@ impl RequestState {
     /// Admits the request, and bills the bytes that came before: the signature of a form is in its body.
     pub(super) fn admit(&self, admitted: Admitted, turn: Turn) -> &Admitted {
         admitted.context.count_received(self.received());
-        self.held().turn = Some(turn);
+        self.held.lock().turn = Some(turn);
         self.admitted.get_or_init(|| admitted)
     }
 
@@ -84,7 +85,7 @@ impl RequestState {
 
     /// Frees the request's place in the fair queue.
     pub(super) fn end_turn(&self) {
-        self.held().turn = None;
+        self.held.lock().turn = None;
     }
 
     pub(super) fn count_received(&self, bytes: u64) {
@@ -132,14 +133,10 @@ impl RequestState {
 
     /// Records why the body has failed. `s3s` would report an internal error.
     pub(super) fn fail(&self, error: S3Error) {
-        self.held().failure.get_or_insert(error);
+        self.held.lock().failure.get_or_insert(error);
     }
 
     pub(super) fn take_failure(&self) -> Option<S3Error> {
-        self.held().failure.take()
-    }
-
-    fn held(&self) -> MutexGuard<'_, Held> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        self.held.lock().failure.take()
     }
 }

@@ -4,13 +4,10 @@ use super::{Reply, dto};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, future::BoxFuture, stream};
 use http::{StatusCode, header::CONTENT_LENGTH};
+use parking_lot::Mutex;
 use rondel_core::env::Env;
 use s3s::{Body, S3Response, S3Result, dto::StreamingBlob, xml};
-use std::{
-    convert::Infallible,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 /// How long an operation may take before its response begins. Clients commonly time out after 30 or 60 seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
@@ -31,7 +28,7 @@ pub(crate) fn amend_response(response: &mut http::Response<Body>) {
         Some(Amendment::Status(status)) => *response.status_mut() = status,
         Some(Amendment::Body(body)) => {
             response.headers_mut().remove(CONTENT_LENGTH);
-            *response.body_mut() = std::mem::take(&mut *body.lock().unwrap_or_else(PoisonError::into_inner));
+            *response.body_mut() = std::mem::take(&mut *body.lock());
         }
         None => {}
     }
@@ -81,7 +78,5 @@ pub(super) fn blob<E: std::error::Error + Send + Sync + 'static>(
     stream: impl Stream<Item = Result<Bytes, E>> + Send + Unpin + 'static,
 ) -> StreamingBlob {
     let mut stream = Mutex::new(stream);
-    StreamingBlob::wrap(stream::poll_fn(move |context| {
-        stream.get_mut().unwrap_or_else(PoisonError::into_inner).poll_next_unpin(context)
-    }))
+    StreamingBlob::wrap(stream::poll_fn(move |context| stream.get_mut().poll_next_unpin(context)))
 }

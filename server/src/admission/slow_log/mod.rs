@@ -9,11 +9,12 @@ pub use entry::{SlowReplica, SlowRequest};
 use super::{Api, Outcome, RequestKind};
 use axum::http::{HeaderMap, HeaderValue};
 use metrics::{Counter, Recorder, counter, describe_counter};
+use parking_lot::Mutex;
 use rondel_core::{Cluster, node::RequestTrace};
 use std::{
     collections::{BTreeMap, VecDeque},
     mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -78,7 +79,7 @@ impl SlowLog {
     /// Returns the latest entries, newest first.
     #[must_use]
     pub fn latest(&self) -> Vec<SlowRequest> {
-        self.0.as_ref().map(|log| lock(&log.latest).clone().into()).unwrap_or_default()
+        self.0.as_ref().map(|log| log.latest.lock().clone().into()).unwrap_or_default()
     }
 }
 
@@ -108,7 +109,7 @@ impl ObservedRequest<'_> {
         }
 
         let env = log.cluster.env();
-        let Some(skipped) = lock(&log.limits).entry((self.api, has_failed)).or_default().admit(env.now())
+        let Some(skipped) = log.limits.lock().entry((self.api, has_failed)).or_default().admit(env.now())
         else {
             return;
         };
@@ -131,7 +132,7 @@ impl ObservedRequest<'_> {
             let entry = entry.explained(explanation.await);
             entry.log();
 
-            let mut latest = lock(&log.latest);
+            let mut latest = log.latest.lock();
             latest.truncate(LATEST_MAX - 1);
             latest.push_front(entry);
         });
@@ -165,10 +166,6 @@ impl RateLimit {
         self.paid_at = Some(paid_at);
         Some(mem::take(&mut self.skipped))
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Each entry costs a message to each replica, just when the cluster is in trouble.

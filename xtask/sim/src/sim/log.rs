@@ -1,11 +1,12 @@
 //! Writes the trace of one run to a file: simulator events interleaved with the nodes' logs.
 
 use anyhow::Context;
+use parking_lot::Mutex;
 use std::{
     fs::File,
     io::{self, BufWriter, Write},
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 use tracing_subscriber::{EnvFilter, fmt::MakeWriter};
 
@@ -14,11 +15,11 @@ struct SharedWriter(Arc<Mutex<BufWriter<File>>>);
 
 impl Write for SharedWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).write(bytes)
+        self.0.lock().write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).flush()
+        self.0.lock().flush()
     }
 }
 

@@ -5,6 +5,7 @@ use super::{
     pairs::{self, Answers, Course},
     plan::Plan,
 };
+use parking_lot::Mutex;
 use rondel_core::{
     Cluster,
     testing::{Control, Sim},
@@ -13,7 +14,7 @@ use std::{
     any::Any,
     fmt, io,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 use tokio::sync::oneshot;
@@ -76,7 +77,7 @@ pub(crate) fn run(plan: &Plan, log: Option<Box<dyn io::Write + Send>>) -> Report
     let (trace_hash, elapsed) = (sim.trace_hash(), sim.elapsed());
     // Destructors of cancelled tasks may panic too. The original panic is in the report.
     let _ = catch_unwind(AssertUnwindSafe(|| drop(sim)));
-    let course = course.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let course = course.lock().clone();
     Report { violations, trace_hash, elapsed, course }
 }
 

@@ -6,13 +6,11 @@ use super::{
     plan::Plan,
     run::{Report, run},
 };
+use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
     fmt, fs, io,
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
     thread,
     time::{Duration, Instant},
 };
@@ -136,7 +134,7 @@ pub(super) fn sweep(limits: &Limits<'_>, progress: &(dyn Fn(&SweepReport) + Sync
     let began = Instant::now();
     let (next, swept) = (AtomicU64::new(0), Mutex::new(SweepReport::default()));
     let go_on = || {
-        let failures = swept.lock().unwrap_or_else(PoisonError::into_inner).failed.len();
+        let failures = swept.lock().failed.len();
         let in_time = limits.seconds.is_none_or(|seconds| began.elapsed().as_secs() < seconds);
         failures < limits.failures_max && in_time
     };
@@ -148,7 +146,7 @@ pub(super) fn sweep(limits: &Limits<'_>, progress: &(dyn Fn(&SweepReport) + Sync
             }
             let plan = (limits.draw)(limits.from.wrapping_add(index));
             let timed = timed(&plan, None);
-            let mut swept = swept.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut swept = swept.lock();
             if index + 1 == limits.runs {
                 swept.last_trace_hash = Some(timed.report.trace_hash);
             }
@@ -164,7 +162,7 @@ pub(super) fn sweep(limits: &Limits<'_>, progress: &(dyn Fn(&SweepReport) + Sync
             scope.spawn(work);
         }
     });
-    let mut swept = swept.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let mut swept = swept.into_inner();
     swept.failed.sort_by_key(|(plan, _)| plan.seed);
     swept
 }

@@ -5,6 +5,7 @@
 //! whatever responses the clients received.
 
 use super::run::{Violation, at_node};
+use parking_lot::Mutex;
 use rondel_core::{
     Cluster,
     env::Rng,
@@ -14,7 +15,7 @@ use rondel_core::{
 use rondel_dt::{Change, Client, Config, Field, Key, Kind, MapChange, MapKey, UpdateError, Value};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -109,14 +110,14 @@ impl Tally {
     }
 
     fn begin(&self, map: u64) -> u32 {
-        let mut updates = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut updates = self.0.lock();
         let number = updates.last_key_value().map_or(1, |(last, _)| last + 1);
         updates.insert(number, Update { map, made: UpdateOutcome::Perhaps, removed: UpdateOutcome::No });
         number
     }
 
     fn note(&self, update: u32, note: impl FnOnce(&mut Update)) {
-        if let Some(known) = self.0.lock().unwrap_or_else(PoisonError::into_inner).get_mut(&update) {
+        if let Some(known) = self.0.lock().get_mut(&update) {
             note(known);
         }
     }
@@ -156,7 +157,7 @@ impl Tally {
     }
 
     fn problem(&self, map: u64, said: &MapContents) -> Option<String> {
-        let updates = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let updates = self.0.lock();
         let ours = updates.iter().filter(|(_, update)| update.map == map);
         let which = |wanted: &dyn Fn(&Update) -> bool| -> BTreeSet<u32> {
             ours.clone().filter(|(_, update)| wanted(update)).map(|(number, _)| *number).collect()

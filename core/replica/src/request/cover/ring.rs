@@ -8,11 +8,9 @@ use crate::{
     reply::{Failure, FailureCode},
     ring::{Partition, Use},
 };
+use parking_lot::Mutex;
 use rondel_proto::id::{Epoch, NodeId};
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::BTreeMap;
 
 /// The results of [`Covers::uncovered_partition`] by replication factor, for a reader that plans each partition separately.
 #[derive(Default)]
@@ -36,7 +34,7 @@ impl Covers<'_> {
         }
 
         let epoch = self.topology.epoch;
-        let mut checks = checks.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut checks = checks.0.lock();
         if checks.get(&self.n).is_none_or(|check| check.epoch != epoch || check.down != down) {
             let mut partitions = self.topology.placement().iter().map(|(partition, _)| partition);
             let uncovered = partitions.find(|partition| self.slots_up(*partition) < self.needed(*partition));

@@ -10,11 +10,12 @@ use crate::{
     reply::{FailureCode, Outcome, ReplyTo},
     store::RowKey,
 };
+use parking_lot::Mutex;
 use rondel_proto::{Msg, Wire};
 use rustc_hash::FxHashMap;
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -78,13 +79,13 @@ struct WatchedHolder {
 
 impl LockQueues {
     pub(super) fn has_queue(&self, at: &RowKey) -> bool {
-        self.lock().contains_key(at)
+        self.queues.lock().contains_key(at)
     }
 
     /// Moves a key's waiters into a round, in the order of their precedence, and returns the key's turn.
     pub(super) fn join(&self, at: &RowKey, round: &mut Vec<QueuedOperation>) -> Option<GrantedTurn> {
         let n = round.first()?.n;
-        let turn = self.lock().get_mut(at).and_then(|queue| {
+        let turn = self.queues.lock().get_mut(at).and_then(|queue| {
             let waiters = queue.waiters.extract_if(.., |(waiter, _)| waiter.n == n);
             round.splice(..0, waiters.map(|(waiter, _)| waiter));
             queue.turn
@@ -100,10 +101,6 @@ impl LockQueues {
     pub(super) fn observe_write(&self, duration: Duration) {
         let micros = u64::try_from(duration.min(CHECK_EVERY).as_micros()).unwrap_or_default();
         self.write_micros.store((self.write_micros.load(Relaxed) * 3 + micros) / 4, Relaxed);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, FxHashMap<RowKey, LockQueue>> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -166,7 +163,7 @@ pub(super) fn park(
         }
     }
 
-    let mut queues = shared.registers.locks.lock();
+    let mut queues = shared.registers.locks.queues.lock();
     let is_new = !queues.contains_key(&key.at);
     if is_new && waiters.is_empty() && locks.turn.is_none() {
         return;
@@ -196,7 +193,7 @@ fn tick(shared: &Arc<Shared>, key: &Target) -> bool {
     let locks = &shared.registers.locks;
     let grace = TICK + GRACE_WRITES * Duration::from_micros(locks.write_micros.load(Relaxed));
 
-    let mut queues = locks.lock();
+    let mut queues = locks.queues.lock();
     let Some(queue) = queues.get_mut(&key.at) else { return false };
     let impatient: Vec<_> =
         queue.waiters.extract_if(.., |(waiter, _)| waiter.parked_until <= Some(now)).collect();

@@ -6,8 +6,9 @@ use crate::{
     vnode::master::core_message,
 };
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rondel_proto::{frame::Head, id::NodeId};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// Sends `interval` in place of the message `whole`. `reply` gets the outcome of the last of the two that is sent.
 pub(super) fn send(
@@ -48,7 +49,7 @@ fn needs_whole_item(code: FailureCode) -> bool {
 fn either(accepted: Accepted) -> (Accepted, Accepted) {
     let slot = Arc::new(Mutex::new(Some(accepted)));
     let once = move || {
-        let accepted = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let accepted = slot.lock().take();
         if let Some(accepted) = accepted {
             accepted();
         }

@@ -12,10 +12,8 @@ use crate::{
     vnode::{Settled, entries::Shards, service::ErasedService},
 };
 use bytes::Bytes;
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::BTreeMap;
 
 /// The tallies by item table and shard. It is empty until totals are requested.
 #[derive(Default)]
@@ -26,7 +24,7 @@ pub(crate) type TallyMap = BTreeMap<(TableId, usize), ShardTally>;
 impl ExpiryTallies {
     /// A lane holds the lock while it applies and reports a batch, so the counting task never commits in between.
     pub fn lock(&self) -> MutexGuard<'_, TallyMap> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -9,14 +9,12 @@ use crate::{
     vnode::{State, service::ErasedService},
 };
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rondel_proto::{Msg, id::Dot};
 use rustc_hash::FxHashMap;
 use std::{
     collections::BTreeSet,
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
@@ -70,7 +68,7 @@ impl Histories {
         if (service.history)(item).is_empty() && service.fold_proposals(item).is_empty() {
             return;
         }
-        let mut long = self.long.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut long = self.long.lock();
         if long.len() < LONG_MAX {
             long.insert(at.clone());
         }
@@ -78,23 +76,22 @@ impl Histories {
 
     /// Takes the candidates added since the last call, and expires old pruning records.
     pub(crate) fn take_noted(&self, now: Instant) -> BTreeSet<RowKey> {
-        let mut forgotten = self.forgotten.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut forgotten = self.forgotten.lock();
         forgotten.retain(|_, (then, _)| *then + FORGOTTEN_FOR > now);
         self.is_any_forgotten.store(!forgotten.is_empty(), Relaxed);
         drop(forgotten);
-        std::mem::take(&mut *self.long.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.long.lock())
     }
 
     pub(crate) fn forget(&self, at: RowKey, history: Vec<Dot>, now: Instant) {
-        let mut forgotten = self.forgotten.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut forgotten = self.forgotten.lock();
         forgotten.insert(at, (now, history));
         self.is_any_forgotten.store(true, Relaxed);
     }
 
     /// Returns whether dots may have to be removed from this row's incoming replicas.
     pub(crate) fn is_pruning(&self, at: &RowKey) -> bool {
-        self.is_any_forgotten.load(Relaxed)
-            && self.forgotten.lock().unwrap_or_else(PoisonError::into_inner).contains_key(at)
+        self.is_any_forgotten.load(Relaxed) && self.forgotten.lock().contains_key(at)
     }
 
     /// Removes the dots that were recently pruned from this row from `item`.
@@ -108,7 +105,7 @@ impl Histories {
         if !self.is_any_forgotten.load(Relaxed) {
             return item;
         }
-        let forgotten = self.forgotten.lock().unwrap_or_else(PoisonError::into_inner);
+        let forgotten = self.forgotten.lock();
         let lately = forgotten.get(at).filter(|(then, _)| *then + FORGOTTEN_FOR > env.now());
         lately.and_then(|(_, history)| (service.forget)(&item, history)).unwrap_or(item)
     }

@@ -13,11 +13,12 @@ use crate::{
     store::RowKey,
     vnode::{RegisterOp, load::waits::Waits},
 };
+use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Instant,
@@ -115,7 +116,7 @@ impl Mailbox {
     }
 
     fn send_counted(&self, job: Job) -> Option<(Rejection, Job)> {
-        let mut backlog = self.backlog.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut backlog = self.backlog.lock();
         let queued = self.queued();
         self.is_counting.store(queued >= COUNT_FROM, Relaxed);
         if queued < COUNT_FROM {

@@ -1,10 +1,8 @@
 //! Client load detection, so that background work can yield to client requests.
 
+use parking_lot::Mutex;
 use std::{
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
@@ -34,7 +32,7 @@ impl Demand {
     /// Returns whether the recent request rate is high. The first call returns `true`.
     pub(crate) fn is_high(&self, now: Instant) -> bool {
         let requests = self.requests.load(Relaxed);
-        let mut looked = self.looked.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut looked = self.looked.lock();
         let since = |look: &Look| now.saturating_duration_since(look.at);
         if let Some(look) = looked.filter(|look| since(look) < LOOK_EVERY) {
             return look.is_high;

@@ -9,11 +9,12 @@ use crate::{
     reply::{Outcome, ReplyTo},
     ring::{Bits, Partition},
 };
+use parking_lot::Mutex;
 use rondel_proto::{id::Position, wire};
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -112,7 +113,7 @@ impl TrafficCounter {
         let (sketch, now, accepted) = (self.sketch.clone(), env.now(), reply.take_accepted());
         let counted = ReplyTo::new(move |outcome: Outcome| {
             let bytes = bytes + outcome.as_ref().map_or(0, |body| body.len());
-            lock(&sketch).record(now, key, Counts::one(is_write, bytes));
+            sketch.lock().record(now, key, Counts::one(is_write, bytes));
             reply.send(outcome);
         });
         counted.or_accepted(accepted)
@@ -120,7 +121,7 @@ impl TrafficCounter {
 
     /// Whether the key at `position` has had a quarter of the recent operations, and at least several hundred.
     pub fn is_hot(&self, now: Instant, position: Position) -> bool {
-        let mut sketch = lock(&self.sketch);
+        let mut sketch = self.sketch.lock();
         sketch.decay(now);
 
         let total: f64 = sketch.keys.iter().map(Entry::estimate).sum();
@@ -138,7 +139,7 @@ impl TrafficCounter {
 
     /// Returns the traffic with up to `limit` keys, and as many partitions of a ring of this size.
     pub fn report(&self, now: Instant, bits: Bits, limit: usize) -> TrafficReport {
-        lock(&self.sketch).report(now, bits, limit)
+        self.sketch.lock().report(now, bits, limit)
     }
 }
 
@@ -269,10 +270,6 @@ impl Sketch {
         keep_busiest(&mut report.partitions, limit, |entry| entry.1);
         report
     }
-}
-
-fn lock(sketch: &Mutex<Sketch>) -> MutexGuard<'_, Sketch> {
-    sketch.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -3,10 +3,11 @@
 //! Waits are timed per batch and not per request, and replies carry no timings. So a fast request pays almost nothing.
 
 use crate::env::Env;
+use parking_lot::Mutex;
 use std::{
     collections::VecDeque,
     ops::Range,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -49,13 +50,13 @@ impl Waits {
     }
 
     pub(crate) fn since(self: &Arc<Self>, kind: WaitKind, began: Instant) -> Wait {
-        self.spans().open.push_back((kind, began));
+        self.spans.lock().open.push_back((kind, began));
         Wait { waits: self.clone(), kind, began }
     }
 
     /// Returns the longest part of `period` that one wait of this kind has covered.
     pub fn longest(&self, kind: WaitKind, period: &Range<Instant>) -> Duration {
-        let spans = self.spans();
+        let spans = self.spans.lock();
         let open = spans.open.iter().map(|(kind, began)| (*kind, *began..period.end));
         open.chain(spans.ended.iter().cloned())
             .filter(|(other, _)| *other == kind)
@@ -63,16 +64,12 @@ impl Waits {
             .max()
             .unwrap_or_default()
     }
-
-    fn spans(&self) -> MutexGuard<'_, Spans> {
-        self.spans.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for Wait {
     fn drop(&mut self) {
         let now = self.waits.env.now();
-        let mut spans = self.waits.spans();
+        let mut spans = self.waits.spans.lock();
         if let Some(index) = spans.open.iter().position(|open| *open == (self.kind, self.began)) {
             spans.open.remove(index);
         }

@@ -14,12 +14,9 @@ use crate::{
     },
 };
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rondel_proto::id::{NodeId, Position};
-use std::{
-    ops::RangeInclusive,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
 const PAGE_MARKS_MAX: usize = 256;
@@ -82,15 +79,15 @@ impl LocalFeed {
     }
 
     pub fn is_ready(&self, shard: usize) -> bool {
-        self.lock().ready[shard]
+        self.state.lock().ready[shard]
     }
 
     pub fn is_ready_everywhere(&self) -> bool {
-        !self.store.has_gaps() && self.lock().ready.iter().all(|is_ready| *is_ready)
+        !self.store.has_gaps() && self.state.lock().ready.iter().all(|is_ready| *is_ready)
     }
 
     pub fn generation(&self) -> u64 {
-        self.lock().generation
+        self.state.lock().generation
     }
 
     /// Adopts the store's records of ready shards.
@@ -99,7 +96,7 @@ impl LocalFeed {
         let rows =
             self.store.read((0..self.shards.count()).map(|shard| self.ready_key(shard)).collect()).await?;
 
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.generation == generation {
             state.ready.iter_mut().zip(rows).for_each(|(is_ready, row)| *is_ready |= row.is_some());
         }
@@ -109,7 +106,7 @@ impl LocalFeed {
 
     /// Records a shard as ready, unless marks were lost since `generation`.
     pub fn set_ready(&self, shard: usize, generation: u64) -> Result<(), StoreError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.generation == generation {
             self.store
                 .apply(vec![Write { at: self.ready_key(shard), value: Some(Bytes::from_static(&[1])) }])?;
@@ -120,7 +117,7 @@ impl LocalFeed {
     }
 
     pub(super) fn invalidate(&self, shards: RangeInclusive<usize>) -> Result<(), StoreError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.generation += 1;
         state.ready[shards.clone()].fill(false);
         state.backlog = Backlog::default();
@@ -131,7 +128,7 @@ impl LocalFeed {
     }
 
     pub(super) fn applied(&self, writes: &[(Bytes, Option<Mark>)]) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         for (key, mark) in writes {
             state.removed += u64::from(mark.is_none_or(|mark| mark.expiry_ms().is_some()));
             if let Some(place) = Place::of_mark(key) {
@@ -147,7 +144,7 @@ impl LocalFeed {
 
     /// Returns the next marks after a place, from memory if possible.
     pub async fn page(&self, after: &Place) -> Result<MarkPage, StoreError> {
-        if let Some(marks) = self.lock().backlog.after(after) {
+        if let Some(marks) = self.state.lock().backlog.after(after) {
             let marks: Vec<_> =
                 marks.take(PAGE_MARKS_MAX).map(|(place, mark)| (place.clone(), mark)).collect();
             let next = marks.get(PAGE_MARKS_MAX - 1).map(|(place, _)| place.clone());
@@ -189,7 +186,7 @@ impl LocalFeed {
     /// Whether the store has marks that are not in memory, and its last survey, `age` ago, is out of date. The pauses grow
     /// with the backlog, so that an abandoned feed costs a fixed small share of the CPU.
     pub fn needs_survey(&self, age: Duration, now_ms: u64) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         let pause = Duration::from_micros(200 * state.surveyed.marks);
         state.backlog.is_incomplete(now_ms) && (age >= pause || 2 * state.removed >= state.surveyed.marks)
     }
@@ -201,8 +198,8 @@ impl LocalFeed {
         is_up: &(dyn Fn(NodeId) -> bool + Sync),
         now_ms: u64,
     ) -> Result<(), StoreError> {
-        self.lock().backlog.begin_loading();
-        self.lock().removed = 0;
+        self.state.lock().backlog.begin_loading();
+        self.state.lock().removed = 0;
 
         let mut summary = BacklogSummary::default();
         let mut next = Some(Place::START);
@@ -211,16 +208,16 @@ impl LocalFeed {
             for (place, mark) in &page.marks {
                 if mark.expiry_ms().is_some() && !mark.is_due(now_ms) {
                     summary.marks += 1;
-                    self.lock().backlog.leave_out(mark.expiry_ms());
+                    self.state.lock().backlog.leave_out(mark.expiry_ms());
                 } else {
                     summary.add(topology, is_up, place, *mark);
-                    self.lock().backlog.load(place, *mark);
+                    self.state.lock().backlog.load(place, *mark);
                 }
             }
             next = page.next;
         }
 
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.backlog.finish_loading();
         state.surveyed = summary;
         Ok(())
@@ -233,7 +230,7 @@ impl LocalFeed {
         is_up: &dyn Fn(NodeId) -> bool,
         uptime_ms: u64,
     ) -> (BacklogSummary, Duration) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let mut summary = BacklogSummary::default();
         match state.backlog.after(&Place::START) {
             Some(marks) => marks.for_each(|(place, mark)| summary.add(topology, is_up, place, mark)),
@@ -247,15 +244,15 @@ impl LocalFeed {
     }
 
     pub fn note_acknowledgement(&self) {
-        self.lock().stalled_since_ms = None;
+        self.state.lock().stalled_since_ms = None;
     }
 
     pub fn last_error(&self) -> Option<String> {
-        self.lock().last_error.clone()
+        self.state.lock().last_error.clone()
     }
 
     pub fn set_last_error(&self, error: Option<String>) {
-        self.lock().last_error = error;
+        self.state.lock().last_error = error;
     }
 
     fn announce(&self) {
@@ -265,9 +262,5 @@ impl LocalFeed {
     fn ready_key(&self, shard: usize) -> RowKey {
         let key = Bytes::copy_from_slice(&self.record.id.to_be_bytes());
         RowKey { table: marks_table(self.record.code), position: self.shards.range(shard).0, key }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

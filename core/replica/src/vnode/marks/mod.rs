@@ -17,12 +17,9 @@ use crate::{
     topology::Topology,
 };
 use bytes::Bytes;
+use parking_lot::RwLock;
 use rondel_proto::id::Position;
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, PoisonError, RwLock, RwLockReadGuard},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// A replica's report counts for this long. A rebuild waits as long, so that no report outlives the disk that made it.
 pub const REPORT_LIFETIME: Duration = Duration::from_secs(5);
@@ -44,7 +41,7 @@ impl Marks {
 
     /// Adds and removes feeds. The node calls this before it publishes `topology`.
     pub(crate) fn follow(&self, topology: &Topology) {
-        let mut feeds = self.feeds.write().unwrap_or_else(PoisonError::into_inner);
+        let mut feeds = self.feeds.write();
         let mut known = std::mem::take(&mut *feeds);
         for record in topology.feeds().iter().filter(|record| record.is_live()) {
             let new = || Arc::new(LocalFeed::new(self.store.clone(), record));
@@ -53,24 +50,24 @@ impl Marks {
     }
 
     pub fn get(&self, feed: u64) -> Option<Arc<LocalFeed>> {
-        self.read().get(&feed).cloned()
+        self.feeds.read().get(&feed).cloned()
     }
 
     pub fn all(&self) -> Vec<Arc<LocalFeed>> {
-        self.read().values().cloned().collect()
+        self.feeds.read().values().cloned().collect()
     }
 
     /// Returns the keys of the marks that would prevent the garbage collection of an item. If a marked tombstone were
     /// collected, its delete would never be delivered.
     pub(crate) fn keys_of(&self, item: &RowKey) -> Vec<RowKey> {
-        let feeds = self.read();
+        let feeds = self.feeds.read();
         let covering = feeds.values().filter(|feed| feed.covers(item));
         covering.map(|feed| feed.key(&Place::of(item))).collect()
     }
 
     /// Whether all feeds that cover an item have acknowledged it, given that it has no mark.
     pub(crate) fn are_complete(&self, item: &RowKey) -> bool {
-        self.read().values().all(|feed| !feed.covers(item) || feed.is_ready_at(item.position))
+        self.feeds.read().values().all(|feed| !feed.covers(item) || feed.is_ready_at(item.position))
     }
 
     /// Whether a feed may still need to deliver an item, which must then not be garbage-collected.
@@ -98,9 +95,5 @@ impl Marks {
                 feed.applied(writes);
             }
         }
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<u64, Arc<LocalFeed>>> {
-        self.feeds.read().unwrap_or_else(PoisonError::into_inner)
     }
 }

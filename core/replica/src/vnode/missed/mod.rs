@@ -18,14 +18,12 @@ pub(crate) use presumed::DownMember;
 use crate::ring::Arcs;
 use comparisons::{ComparisonStart, PendingComparisons};
 use discovery::{HintDiscovery, HintRanges, Reports};
+use parking_lot::Mutex;
 use presumed::PresumedHolders;
 use rondel_proto::id::NodeId;
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
     time::{Duration, Instant},
 };
 use tokio::sync::Notify;
@@ -139,7 +137,7 @@ impl MissedWrites {
         if ranges.is_empty() {
             return;
         }
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         known.discovery.restart(ranges, now);
         self.publish(&mut known);
         self.doubted.notify_one();
@@ -147,19 +145,19 @@ impl MissedWrites {
 
     /// Records that a member may have lost hints for this node.
     pub fn note_lost_hint_holder(&self) {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         known.mark_uncompared();
         self.publish(&mut known);
     }
 
     /// Records that the owner of `owned` has restarted, and no longer knows which replicas its writes had not reached.
     pub fn has_ended(&self, owned: Arcs) {
-        self.lock().comparisons.after_peer_restart.add(owned);
+        self.known.lock().comparisons.after_peer_restart.add(owned);
     }
 
     /// Returns the ranges in which this node may lack writes that restarted members had in flight.
     pub(crate) fn unreached(&self) -> Arcs {
-        self.lock().comparisons.after_peer_restart.ranges
+        self.known.lock().comparisons.after_peer_restart.ranges
     }
 
     /// Returns whether the node restarted within `within`, losing the state of its writes in flight.
@@ -171,7 +169,7 @@ impl MissedWrites {
     pub fn tick(&self, now: Instant) {
         if self.has_stood_still(now) {
             self.doubt(now);
-            self.lock().presumed.open_absence(Some(now));
+            self.known.lock().presumed.open_absence(Some(now));
         }
         self.ran_ms.store(self.ms(now), Ordering::Release);
     }
@@ -191,7 +189,7 @@ impl MissedWrites {
         if self.is_clear.load(Ordering::Acquire) && !stood_still {
             return None;
         }
-        let known = self.lock();
+        let known = self.known.lock();
         let kept = || known.hints().filter(|(_, hints)| hints.arcs.overlaps(at));
         let lack = StalenessReport {
             is_unsure: stood_still || known.discovery.stale_ranges().overlaps(at),
@@ -208,7 +206,7 @@ impl MissedWrites {
     /// `at` are pending.
     pub(crate) fn times_away(&self, at: Arcs, now: Instant) -> Option<u64> {
         let may_lack = |lack: &StalenessReport| lack.is_unsure || !lack.keepers.is_empty();
-        let known = self.lacks(at, now).is_none_or(|lack| !may_lack(&lack)).then(|| self.lock())?;
+        let known = self.lacks(at, now).is_none_or(|lack| !may_lack(&lack)).then(|| self.known.lock())?;
         Some(known.discovery.generation() + known.comparisons.after_absence.events)
     }
 
@@ -219,55 +217,55 @@ impl MissedWrites {
 
     /// Whether hints from an absence of this node are still arriving.
     pub fn is_catching_up(&self, now: Instant) -> bool {
-        self.lock().back_at.is_some_and(|back| now < back + CATCH_UP_MAX)
+        self.known.lock().back_at.is_some_and(|back| now < back + CATCH_UP_MAX)
     }
 
     /// Returns whether this node is possibly stale.
     pub fn is_unsure(&self) -> bool {
-        self.lock().discovery.is_possibly_stale()
+        self.known.lock().discovery.is_possibly_stale()
     }
 
     /// Returns the hints for this node on members that are unavailable, or `None` while it is possibly stale.
     pub fn lacks_of(&self, is_away: impl Fn(NodeId) -> bool) -> Option<BTreeMap<NodeId, HintRanges>> {
-        let known = self.lock();
+        let known = self.known.lock();
         let away = known.hints().filter(|(keeper, _)| is_away(*keeper));
         (!known.discovery.is_possibly_stale()).then(|| away.collect())
     }
 
     /// Returns the ranges not compared with all other owners since the last absence.
     pub(crate) fn uncompared(&self) -> Arcs {
-        self.lock().uncompared()
+        self.known.lock().uncompared()
     }
 
     /// Begins a comparison with the other owners. Returns `None` if none is due, or while the
     /// node is possibly stale and so may still miss writes.
     pub(crate) fn to_compare(&self) -> Option<ComparisonStart> {
-        let known = self.lock();
+        let known = self.known.lock();
         known.comparisons.begin().filter(|_| !known.discovery.is_possibly_stale())
     }
 
     /// Records a comparison with all other owners after `since`, in all ranges but `except`.
     pub(crate) fn compared(&self, since: ComparisonStart, except: Arcs) {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         known.comparisons.finish(since, except);
         self.publish(&mut known);
     }
 
     /// Returns the next round of hint discovery, if one is needed.
     pub(crate) fn round(&self) -> Option<Round> {
-        let known = self.lock();
+        let known = self.known.lock();
         known.is_behind().then(|| known.discovery.next_round())
     }
 
     /// Returns the members that are known or presumed to hold hints for this node.
     pub(crate) fn hint_holders(&self) -> Vec<NodeId> {
-        self.lock().hints().map(|(node, _)| node).collect()
+        self.known.lock().hints().map(|(node, _)| node).collect()
     }
 
     /// Applies the reports of the members that are up; `None` is a member that did not respond. `down` lists all
     /// others.
     pub(crate) fn heard(&self, round: Round, reports: &Reports, down: &[DownMember], now: Instant) {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         let was_down = known.discovery.apply(round, reports, now);
         if was_down {
             known.mark_uncompared();
@@ -285,14 +283,14 @@ impl MissedWrites {
 
     /// Returns the last reports of the selected members: the ranges of their hints, and those that other owners share.
     pub fn reported_hints(&self, is_selected: impl Fn(NodeId) -> bool) -> BTreeMap<NodeId, (Arcs, Arcs)> {
-        let known = self.lock();
+        let known = self.known.lock();
         let selected = known.discovery.hints().iter().filter(|(node, _)| is_selected(**node));
         selected.map(|(node, hints)| (*node, (hints.arcs, hints.shared))).collect()
     }
 
     /// Restores what [`Self::reported_hints`] has returned in an earlier run.
     pub fn recall_hints(&self, hints: &BTreeMap<NodeId, (Arcs, Arcs)>) {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         for (node, (arcs, shared)) in hints {
             known.discovery.recall(*node, HintRanges { arcs: *arcs, shared: *shared });
         }
@@ -301,7 +299,7 @@ impl MissedWrites {
 
     /// Discards the reports of former members.
     pub fn set_members(&self, members: &[NodeId]) {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         known.discovery.retain_members(members);
         known.presumed.retain_members(members);
         self.publish(&mut known);
@@ -319,10 +317,6 @@ impl MissedWrites {
 
         self.is_behind.store(is_behind, Ordering::Release);
         self.is_clear.store(is_clear, Ordering::Release);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HintKnowledge> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

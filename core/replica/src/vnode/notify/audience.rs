@@ -9,11 +9,12 @@ use crate::{
     store::{RowKey, row::Notes},
 };
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rondel_proto::id::NodeId;
 use rustc_hash::FxHashMap;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::sync::Notify;
@@ -69,7 +70,7 @@ struct Attention {
 impl WatchRegistry {
     /// Applies a subscription change, and returns the `Notify` that signals pending notifications.
     pub(crate) fn listen(&self, who: Listener, wishes: Wishes, now: Instant) -> Result<Arc<Notify>, Failure> {
-        let mut listeners = self.lock();
+        let mut listeners = self.0.lock();
         if wishes.begins && listeners.all.get(&who).is_none_or(|known| known.session != wishes.session) {
             listeners.forget(who);
             listeners.all.insert(who, Attention::new(wishes.session, now));
@@ -100,7 +101,7 @@ impl WatchRegistry {
 
     /// Takes a subscriber's pending notifications.
     pub(crate) fn news(&self, who: Listener, session: u64, now: Instant) -> Result<Vec<Written>, Failure> {
-        let mut listeners = self.lock();
+        let mut listeners = self.0.lock();
         let known = in_session(&mut listeners.all, who, session)?;
         known.asked_at = now;
         let told = std::iter::from_fn(|| known.news.pop_first());
@@ -110,7 +111,7 @@ impl WatchRegistry {
     /// Queues notifications for written rows. The writes are already readable, so a notified subscriber sees them.
     pub(crate) fn tell<'a>(&self, written: impl Iterator<Item = (&'a RowKey, &'a Option<Bytes>)>) {
         // Lock even without subscribers, so that a later subscriber is sure to see these writes.
-        let mut listeners = self.lock();
+        let mut listeners = self.0.lock();
         let Listeners { all, rows } = &mut *listeners;
         if rows.is_empty() {
             return;
@@ -128,7 +129,7 @@ impl WatchRegistry {
 
     /// Expires an idle subscription, and returns whether the session has ended.
     pub(crate) fn is_over(&self, who: Listener, session: u64, now: Instant) -> bool {
-        let mut listeners = self.lock();
+        let mut listeners = self.0.lock();
         let Some(known) = listeners.all.get(&who).filter(|known| known.session == session) else {
             return true;
         };
@@ -142,11 +143,7 @@ impl WatchRegistry {
     /// Returns the number of subscribed rows.
     #[cfg(feature = "testing")]
     pub fn rows(&self) -> usize {
-        self.lock().rows.len()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Listeners> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().rows.len()
     }
 }
 

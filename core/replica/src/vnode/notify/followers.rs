@@ -5,9 +5,10 @@ use crate::{
     store::{RowKey, SumChange, TableId},
 };
 use bytes::Bytes;
+use parking_lot::RwLock;
 use rondel_proto::id::Position;
 use rustc_hash::FxHashSet;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// Receives the changes of a service's rows on this node. Lanes call it, so its methods must be quick and never wait.
 pub trait Follower: Send + Sync + 'static {
@@ -32,23 +33,17 @@ struct Subscription {
 
 impl Followers {
     pub(crate) fn add(&self, table: TableId, follower: Arc<dyn Follower>, callback: Callback) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).push(Subscription {
-            table,
-            follower,
-            callback,
-        });
+        self.0.write().push(Subscription { table, follower, callback });
     }
 
     pub(crate) fn remove(&self, follower: &Arc<dyn Follower>) {
-        let mut all = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.write();
         all.retain(|other| !Arc::ptr_eq(&other.follower, follower));
     }
 
     /// Reports a batch that the store has applied. A follower that is added later can read its rows.
     pub(crate) fn tell<'a>(&self, written: impl Iterator<Item = &'a RowKey> + Clone, sums: &[SumChange]) {
-        for Subscription { table, follower, callback } in
-            &*self.0.read().unwrap_or_else(PoisonError::into_inner)
-        {
+        for Subscription { table, follower, callback } in &*self.0.read() {
             let follows = |key: &[u8]| callback.call(|| follower.follows(key)).unwrap_or(false);
             let followed = written.clone().filter(|at| at.table == *table && follows(&at.key));
             let followed: Vec<_> = followed.map(|at| (at.position, at.key.clone())).collect();

@@ -12,7 +12,7 @@ use std::{
 pub struct EarlierValue<'a> {
     schema: u64,
     bytes: &'a [u8],
-    /// Collects the shapes that `migrate` tries.
+    /// Collects the shapes that `migrate` tries. Unlike the mutex of `parking_lot`, this one may cross `catch_unwind`.
     tried: Option<&'a Mutex<Vec<u64>>>,
 }
 

@@ -18,12 +18,13 @@ use crate::{
     vnode::BoxError,
 };
 use bytes::{Buf as _, BufMut as _};
+use parking_lot::Mutex;
 use rondel_proto::Wire as _;
 use std::{
     collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 use twox_hash::XxHash3_64;
 
@@ -114,7 +115,7 @@ impl ServiceFiles {
     }
 
     fn with_book<T>(&self, work: impl FnOnce(&mut SlotBook) -> Result<T, BoxError>) -> Result<T, BoxError> {
-        let mut held = self.book.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.book.lock();
         let mut book = held.take().map_or_else(|| self.open_book(), Ok)?;
 
         // After an error the file is opened again, because a failed write stops its handle.

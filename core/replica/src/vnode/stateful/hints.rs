@@ -11,10 +11,8 @@ use crate::{
     vnode::service::state_hints_table,
 };
 use bytes::Bytes;
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use tokio::sync::Notify;
 
 /// An upper bound of the hints for each slot.
@@ -27,7 +25,7 @@ pub(crate) struct HintCounts {
 
 impl HintCounts {
     pub(crate) fn add(&self, slot: SlotId, hints: u64) {
-        let mut counts = self.counts();
+        let mut counts = self.counts.lock();
         let count = counts.entry(slot).or_default();
         if *count == 0 {
             self.added.notify_one();
@@ -37,14 +35,14 @@ impl HintCounts {
 
     /// Subtracts the hints that were counted before a complete delivery began.
     pub(crate) fn delivered(&self, slot: SlotId, hints: u64) {
-        let mut counts = self.counts();
+        let mut counts = self.counts.lock();
         counts.entry(slot).and_modify(|count| *count = count.saturating_sub(hints));
         counts.retain(|_, count| *count > 0);
     }
 
     /// Returns the counts for the ring `bits`. Any child of a partition may have its hints.
     pub(crate) fn in_ring(&self, bits: Bits) -> BTreeMap<SlotId, u64> {
-        let mut counts = self.counts();
+        let mut counts = self.counts.lock();
         for (id, count) in Vec::from_iter(counts.extract_if(.., |id, _| id.partition.bits() < bits)) {
             let share = count.div_ceil(id.partition.overlapping(bits).len() as u64);
             for partition in id.partition.overlapping(bits) {
@@ -52,10 +50,6 @@ impl HintCounts {
             }
         }
         counts.clone()
-    }
-
-    fn counts(&self) -> MutexGuard<'_, BTreeMap<SlotId, u64>> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -34,11 +34,12 @@ use crate::{
     ring::Partition,
 };
 use lane::StateLane;
+use parking_lot::{Mutex, MutexGuard};
 use std::{
     collections::BTreeMap,
     path::Path,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Instant,
@@ -154,6 +155,6 @@ impl StatefulService {
 
 impl LaneStatus {
     pub fn conditions(&self) -> MutexGuard<'_, BTreeMap<SlotId, SlotCondition>> {
-        self.conditions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.conditions.lock()
     }
 }

@@ -17,10 +17,11 @@ use crate::{
     liveness::Status,
     node::{Node, Operator},
 };
+use parking_lot::Mutex;
 use rondel_proto::id::{Epoch, Lineage, NodeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use survey::Survey;
@@ -97,21 +98,21 @@ impl Node {
         let safeguards = self.consensus.safeguards.current();
         let lineage = self.shared.topology()?.lineage;
         let recorded = safeguards.fork_in(lineage);
-        let mut others: BTreeSet<NodeId> = lock(&self.consensus.forks.others).iter().copied().collect();
+        let mut others: BTreeSet<NodeId> = self.consensus.forks.others.lock().iter().copied().collect();
         others.extend(recorded.iter().flat_map(|fork| &fork.branches).flat_map(|branch| &branch.nodes));
         (recorded.is_some() || !others.is_empty()).then(|| Fork { others: others.into_iter().collect() })
     }
 
     /// Notes that a member has a state of this lineage on another branch.
     pub(crate) fn on_fork(&self, lineage: Lineage) {
-        if lock(&self.consensus.forks.evidence).forked.replace(lineage).is_none() {
+        if self.consensus.forks.evidence.lock().forked.replace(lineage).is_none() {
             self.consensus.forks.noticed.notify_one();
         }
     }
 
     /// Notes that a member follows another lineage.
     pub(crate) fn on_other_lineage(&self, lineage: Lineage, epoch: Epoch) {
-        if lock(&self.consensus.forks.evidence).lineages.insert(lineage, epoch).is_none() {
+        if self.consensus.forks.evidence.lock().lineages.insert(lineage, epoch).is_none() {
             self.consensus.forks.noticed.notify_one();
         }
     }
@@ -138,7 +139,7 @@ impl Node {
             }
             // Branches of a fork can have the same epoch, so only their hashes tell them apart.
             self.compare_hashes(&state, &mut laggards).await;
-            let evidence = lock(&self.consensus.forks.evidence).clone();
+            let evidence = self.consensus.forks.evidence.lock().clone();
             let is_known = |(known, at): &(Evidence, Instant)| {
                 let is_news = evidence.lineages.keys().any(|lineage| !known.lineages.contains_key(lineage))
                     || evidence.forked.is_some_and(|lineage| known.forked != Some(lineage));
@@ -149,7 +150,7 @@ impl Node {
             {
                 continue;
             }
-            let evidence = std::mem::take(&mut *lock(&self.consensus.forks.evidence));
+            let evidence = std::mem::take(&mut *self.consensus.forks.evidence.lock());
             self.investigate(&evidence).await;
             surveyed = Some((evidence, env.now()));
         }
@@ -202,7 +203,7 @@ impl Node {
             return;
         }
         let branches = branches(&own, &survey);
-        *lock(&self.consensus.forks.others) =
+        *self.consensus.forks.others.lock() =
             branches.iter().flat_map(|branch| branch.nodes.iter().copied()).collect();
         let is_with_us =
             |node: NodeId| survey.answers.get(&node).is_some_and(|it| !own.conflicts_with(&it.state));
@@ -300,7 +301,7 @@ impl Node {
         tracing::warn!(from = %own.lineage, to = %successor.lineage, "this node adopts the state of another lineage");
         let is_adopted = self.consensus.driver.replace(self, own, successor).await.is_ok();
         if is_adopted {
-            lock(&self.consensus.forks.others).clear();
+            self.consensus.forks.others.lock().clear();
             self.consensus.driver.announce(self).await;
             self.change_safeguards(|safeguards| safeguards.fork = None).await;
         }
@@ -318,8 +319,4 @@ fn branches(own: &DecidedState, survey: &Survey) -> Vec<Branch> {
         }
     }
     branches
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -12,10 +12,11 @@ use crate::{
         writer::{Batch, Writer},
     },
 };
+use parking_lot::Mutex;
 use rondel_env::Env;
 use rondel_proto::id::Position;
 use rondel_sim::{CrashMode, Sim};
-use std::{path::PathBuf, sync::Mutex};
+use std::path::PathBuf;
 
 /// Size of a seal. A row shorter by this much ends, with its seal, where a full-length row ended.
 const SEAL: usize = 25;
@@ -456,7 +457,7 @@ fn a_number_that_no_segment_ever_had_is_no_loss() {
     both_ways(|machine| {
         let mut life = machine.open();
         life.append(&[(b'a', 12 << 10)]);
-        life.segments.lock().unwrap().begin(2, Dictionary::default()).unwrap();
+        life.segments.lock().begin(2, Dictionary::default()).unwrap();
         let unused = machine.log_files().pop().unwrap();
         life.append(&[(b'b', 12 << 10)]);
         drop(life);
@@ -597,9 +598,9 @@ fn a_file_that_grows_is_left_for_one_that_was_prepared() {
     life.append(&[(b'a', 600)]);
     life.append(&[(b'b', 600)]);
     assert_eq!(files(), 1, "without another there is nothing to leave it for");
-    let spare = life.segments.lock().unwrap().reserve();
+    let spare = life.segments.lock().reserve();
     let spare = spare.make().unwrap();
-    life.segments.lock().unwrap().give_back(vec![spare]);
+    life.segments.lock().give_back(vec![spare]);
     let first = life.writer.position();
     life.append(&[(b'c', 600)]);
     assert!(life.writer.position() < first, "it has gone to the one that was prepared");
@@ -732,7 +733,7 @@ fn only_what_no_store_file_needs_is_written_over() {
     for name in [b'a', b'b', b'c'] {
         life.append(&[(name, 16 << 10)]);
     }
-    let mut segments = life.segments.lock().unwrap();
+    let mut segments = life.segments.lock();
     let first = segments.first_needed(0);
     assert_eq!([0, 1, 2, 3].map(|applied| segments.first_needed(applied) - first), [0, 1, 2, 2]);
     assert!(segments.wants_spare());
@@ -749,7 +750,7 @@ fn a_segment_is_not_named_before_it_is_certainly_there() {
     let machine = Machine::new();
     let mut life = machine.open();
     life.append(&[(b'a', ROW)]);
-    let mut segments = life.segments.lock().unwrap();
+    let mut segments = life.segments.lock();
     let before = segments.first_needed(1);
     let header = segments.begin(2, Dictionary::default()).unwrap().header;
     assert_eq!(segments.first_needed(1), before);
@@ -790,7 +791,7 @@ impl Life {
         let written = self.writer.append(&[batch(self.next, name, LARGE_ROW)])?;
         self.next += 1;
 
-        let mut segments = self.segments.lock().unwrap();
+        let mut segments = self.segments.lock();
         if written.next_wanted && segments.wants_spare() {
             let spare = segments.reserve();
             assert_eq!(spare.bytes, 0);

@@ -189,7 +189,7 @@ impl Log {
 
     /// Copies the sizes of the retained segments, because each group commit needs their lock.
     fn retained_sizes(&self) -> Vec<(u64, u64)> {
-        self.segments().kept().iter().map(|(number, kept)| (*number, kept.bytes.max(1))).collect()
+        self.segments.lock().kept().iter().map(|(number, kept)| (*number, kept.bytes.max(1))).collect()
     }
 }
 

@@ -69,7 +69,7 @@ fn a_read_repairs_an_unreadable_page_within_a_long_value() {
         let store = open_plain(&env).await;
         let Write { at, value } = item_of(ROWS, 20_000);
         settle(&store, store.apply(vec![item_of(ROWS, 20_000)]).unwrap()).await;
-        let offset = store.log.segments().needed_ends()[0].1 - 10_000;
+        let offset = store.log.segments.lock().needed_ends()[0].1 - 10_000;
         write_rows(&store).await;
         store.close().await.unwrap();
         drop(store);
@@ -130,7 +130,7 @@ async fn write_rows(store: &LogStore) -> u64 {
     for number in 0..ROWS {
         settle(store, store.apply(vec![item(number)]).unwrap()).await;
     }
-    store.log.segments().needed_ends()[0].1 / PAGE * PAGE
+    store.log.segments.lock().needed_ends()[0].1 / PAGE * PAGE
 }
 
 fn zero_page(env: &Env, offset: u64) {

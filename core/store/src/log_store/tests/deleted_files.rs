@@ -22,7 +22,7 @@ async fn filled(sim: &Sim) -> LogStore {
     }
     // The background work of a new store ends meanwhile.
     sim.sleep(Duration::from_secs(1)).await;
-    assert!(store.log.segments().needed_files().count() > 1);
+    assert!(store.log.segments.lock().needed_files().count() > 1);
     store
 }
 
@@ -71,7 +71,7 @@ fn an_idle_store_notices_a_deletion_and_restores_its_open_files() {
                 if is_flushed {
                     store.log.request_flush();
                     sim.sleep(Duration::from_secs(1)).await;
-                    assert!(!store.log.segments().kept().is_empty());
+                    assert!(!store.log.segments.lock().kept().is_empty());
                     assert!(has_all_rows(&store).await, "reading opens the retained segments");
                 }
 
@@ -135,12 +135,12 @@ fn a_truncated_segment_stops_the_store_and_the_next_start_knows_the_loss() {
         sim.run_until(async {
             let store = filled(&sim).await;
             // The write below must not start a new segment.
-            let segments = || store.log.segments().needed_files().count();
+            let segments = || store.log.segments.lock().needed_files().count();
             let before = segments();
             while segments() == before {
                 settle(&store, store.apply(vec![sound(0)]).unwrap()).await;
             }
-            let segment = store.log.segments().needed_files().nth_back(age).unwrap();
+            let segment = store.log.segments.lock().needed_files().nth_back(age).unwrap();
             segment.file.set_len(len).unwrap();
             segment.file.sync().unwrap();
 
@@ -161,7 +161,7 @@ fn the_first_write_into_a_truncated_segment_fails() {
     let sim = Sim::new(7);
     sim.run_until(async {
         let store = open(&sim).await;
-        store.log.segments().needed_files().for_each(|segment| segment.file.set_len(0).unwrap());
+        store.log.segments.lock().needed_files().for_each(|segment| segment.file.set_len(0).unwrap());
 
         until_durable(&store, store.apply(vec![sound(0)]).unwrap()).await.unwrap_err();
     });

@@ -215,7 +215,7 @@ fn a_full_merge_reports_a_segment_that_it_cannot_read() {
     sim.run_until(async {
         let store = restart(&sim).await;
         load(&sim, &store, 200, 1500).await;
-        let path = store.log.segments().kept().values().next().unwrap().path.clone();
+        let path = store.log.segments.lock().kept().values().next().unwrap().path.clone();
         (20_000..40_000).step_by(100).for_each(|at| sim.disk(0).flip_bit_at(&path, at));
 
         store.start_full_merge();

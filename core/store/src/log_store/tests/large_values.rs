@@ -23,13 +23,13 @@ fn segments_are_zero_filled_only_while_groups_are_small() {
         }
         let after_large = store.stats().written_bytes;
         assert!(after_large < 21 * VALUE_BYTES as u64, "{after_large}");
-        assert_eq!(store.log.segments().first_needed(40) & 0xFF, 3, "each segment takes six values");
+        assert_eq!(store.log.segments.lock().first_needed(40) & 0xFF, 3, "each segment takes six values");
 
         for _ in 0..300 {
             settle(&store, store.apply(vec![sound(100)]).unwrap()).await;
         }
         assert_eq!((store.stats().written_bytes - after_large) / SEGMENT_BYTES, 1);
-        assert_eq!(store.log.segments().first_needed(340) & 0xFF, 4, "the log moves to the filled file");
+        assert_eq!(store.log.segments.lock().first_needed(340) & 0xFF, 4, "the log moves to the filled file");
     });
 }
 

@@ -19,7 +19,7 @@ async fn echo(from: &Node, to: &Node) {
 }
 
 fn callers(node: &Node) -> usize {
-    lock(&node.transport.0.shared.callers).len()
+    node.transport.0.shared.callers.lock().len()
 }
 
 fn failures(node: &Node) -> u64 {

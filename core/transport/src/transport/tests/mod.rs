@@ -12,6 +12,7 @@ use crate::{
     membership::Certificate,
     reply::{Failure, FailureCode, PendingReply},
 };
+use parking_lot::Mutex;
 use rondel_proto::{
     hello::Known,
     id::{Position, RequestId, Ver},
@@ -47,7 +48,7 @@ impl Inbound for TestService {
         reply: ReplyTo,
     ) {
         // Most tests ignore this channel.
-        let _ = lock(&self.seen).send((from, head, key, body.clone()));
+        let _ = self.seen.lock().send((from, head, key, body.clone()));
         match head.message {
             HOLD => drop(self.held.send(reply)),
             GROW => {

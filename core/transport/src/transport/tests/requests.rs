@@ -32,7 +32,7 @@ async fn many_requests_share_a_connection_and_each_gets_its_own_answer() {
     for (number, outcome) in asked.into_iter().enumerate() {
         assert_eq!(outcome.await.unwrap()[..], u32::try_from(number).unwrap().to_le_bytes());
     }
-    assert_eq!(lock(&two.transport.0.shared.callers).len(), 1);
+    assert_eq!(two.transport.0.shared.callers.lock().len(), 1);
 }
 
 #[tokio::test]

@@ -23,7 +23,7 @@ async fn a_stranger_may_join_and_becomes_a_member_on_the_same_connection() {
     two.transport.set_peers(&[one.at]);
     assert_eq!(one.ask(two.at.node, head(ECHO), "").await.unwrap(), "");
     assert_eq!(two.seen.try_recv().unwrap().0.standing, Standing::Member);
-    assert_eq!(lock(&two.transport.0.shared.callers).len(), 1);
+    assert_eq!(two.transport.0.shared.callers.lock().len(), 1);
 }
 
 #[tokio::test]

@@ -5,13 +5,14 @@
 
 use super::SegmentFile;
 use crate::SegmentError;
+use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
     io::{self, BufWriter, Write},
     mem,
     ops::Range,
     path::Path,
-    sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, LazyLock},
 };
 use tantivy::{
     Directory, HasLen, Index, IndexSettings, InvertedIndexReader, SegmentReader, TantivyError,
@@ -50,7 +51,7 @@ pub(super) fn write(
     columns.write_all(&NO_COLUMNS)?;
     columns.terminate()?;
 
-    let written = mem::take(&mut *lock(&directory.written));
+    let written = mem::take(&mut *directory.written.lock());
     let mut file = Vec::with_capacity(written.values().map(Vec::len).sum());
     let parts = written.into_iter().map(|(name, bytes)| (name, super::append(&mut file, &bytes))).collect();
     Ok((file, parts))
@@ -172,12 +173,12 @@ impl FileHandle for PartReader {
         if range.len() >= READ_AHEAD_BYTES {
             return self.read(range);
         }
-        let (offset, bytes) = lock(&self.last_read).clone();
+        let (offset, bytes) = self.last_read.lock().clone();
         if offset <= range.start && range.end <= offset + bytes.len() {
             return Ok(bytes.slice(range.start - offset..range.end - offset));
         }
         let bytes = self.read(range.start..self.len.min(range.start + READ_AHEAD_BYTES))?;
-        *lock(&self.last_read) = (range.start, bytes.clone());
+        *self.last_read.lock() = (range.start, bytes.clone());
         Ok(bytes.slice(0..range.len()))
     }
 }
@@ -200,18 +201,13 @@ impl Write for PartWriter {
 
 impl TerminatingWrite for PartWriter {
     fn terminate_ref(&mut self, _: AntiCallToken) -> io::Result<()> {
-        lock(&self.written).insert(self.name.clone(), mem::take(&mut self.bytes));
+        self.written.lock().insert(self.name.clone(), mem::take(&mut self.bytes));
         Ok(())
     }
 }
 
 fn extension(path: &Path) -> String {
     path.extension().unwrap_or_default().to_string_lossy().into_owned()
-}
-
-/// Every update under these locks is a single assignment, so a poisoned lock still guards a valid value.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A columnar file without columns. It is encoded once, because a `ColumnarWriter` clears megabytes of memory.

@@ -2,7 +2,7 @@
 //!
 //! A length takes one byte, in Lucene's encoding: exact up to 40, then rounded down by at most an eighth.
 
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 use tantivy::fieldnorm::FieldNormReader;
 
 /// The encoded lengths of one field in one segment. Zero means that the document has no word in the field.
@@ -89,7 +89,7 @@ impl Lengths {
             });
             (0..=u16::MAX).zip(dense).filter(|(_, total)| total.docs > 0).collect::<Vec<_>>()
         };
-        let mut cached = self.totals.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.totals.lock();
         cached.take_if(|(bits, _)| *bits != partition_bits);
         for &(partition, total) in &cached.get_or_insert_with(|| (partition_bits, scan())).1 {
             totals[usize::from(partition)].docs += total.docs;

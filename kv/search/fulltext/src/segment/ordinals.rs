@@ -11,8 +11,9 @@ use crate::{
     SegmentError,
     preemption::{checkpoint, sampled_checkpoint},
 };
+use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The ordinals of a segment's fields, the least recently used first. `None` marks a field with too many values.
 #[derive(Default)]
@@ -65,15 +66,15 @@ impl Segment {
     }
 
     fn ordinals(&self, field: &str) -> Result<Option<Arc<Ordinals>>, SegmentError> {
-        let lock = || self.ordinals.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let cached = lock().iter().find(|(name, _)| name == field).map(|(_, ordinals)| ordinals.clone());
+        let cache = &self.ordinals.0;
+        let cached = cache.lock().iter().find(|(name, _)| name == field).map(|(_, found)| found.clone());
         // Building passes checkpoints, so it must not hold the lock.
         let ordinals = match cached {
             Some(ordinals) => ordinals,
             None => Ordinals::build(self, field)?.map(Arc::new),
         };
 
-        let mut cache = lock();
+        let mut cache = cache.lock();
         cache.retain(|(name, _)| name != field);
         if cache.len() == FIELDS_MAX {
             cache.remove(0);

@@ -2,7 +2,8 @@
 //!
 //! The second release adds a field to a register, to its operation and to a task. The third drops the conversions.
 
-use super::{site::lock, workloads::Failure};
+use super::workloads::Failure;
+use parking_lot::Mutex;
 use rondel_core::{
     node::Builder,
     prelude::*,
@@ -12,7 +13,7 @@ use rondel_core::{
     task::{Next, Run, Task},
     transaction::TransactionError,
 };
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 const DEPOSITS: &str = "deposits";
 
@@ -97,7 +98,7 @@ macro_rules! release {
                 const NAME: &'static str = "app-mails";
 
                 async fn run(self, node: &Cluster, _: &Run) -> Result<Next<Self>, BoxError> {
-                    lock(node.context::<Outbox>()).push(self.slip());
+                    node.context::<Outbox>().lock().push(self.slip());
                     Ok(Next::Done)
                 }
 

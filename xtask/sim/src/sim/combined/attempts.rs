@@ -7,12 +7,13 @@ use super::{
     client::{Checked, Client},
     disturbances::Disturbance,
     ledger::Semantics,
-    site::{CheckResult, LIVENESS_MAX, Run, eventually, lock, within},
+    site::{CheckResult, LIVENESS_MAX, Run, eventually, within},
     workloads::{Failure, Receipt, Update},
 };
 use metrics::{
     Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit, atomics::AtomicU64,
 };
+use parking_lot::Mutex;
 use rondel_core::{
     env::Rng,
     proto::id::RequestId,
@@ -21,7 +22,7 @@ use rondel_core::{
 use std::{
     fmt, io,
     ops::AddAssign,
-    sync::{Arc, Mutex, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
     task::Poll,
     time::Duration,
 };
@@ -117,7 +118,7 @@ impl Client<'_> {
 
             is_repeated |= matches!(response, Err(Failure::Unknown(_)));
             number += 1;
-            lock(&run.attempts.counts).repeated += 1;
+            run.attempts.counts.lock().repeated += 1;
             run.control.sleep(RETRY_PAUSE).await;
 
             let mut others = self.site.all_but(&[node.number]);
@@ -164,7 +165,7 @@ impl Client<'_> {
         if rng.chance(0.3) {
             connection.observe(Poll::Ready(Err(&io::ErrorKind::ConnectionReset.into())));
         }
-        lock(&run.attempts.counts).abandoned += 1;
+        run.attempts.counts.lock().abandoned += 1;
         run.control.note(&self.describe(&what, "the client gives up"));
         Ok(Err(Failure::Unknown("the client has given up".into())))
     }

@@ -6,7 +6,7 @@
 use super::{
     driver::Driver,
     node::Node,
-    site::{CheckResult, LIVENESS_MAX, eventually, failed, lock, within},
+    site::{CheckResult, LIVENESS_MAX, eventually, failed, within},
 };
 use rondel_core::{
     causal::{Actor, Dot, Incarnation},
@@ -114,7 +114,7 @@ impl Driver {
     async fn allow_folding(&mut self) -> CheckResult {
         let nodes = self.site.cluster.nodes();
         for number in &nodes {
-            lock(&self.run.overrides).entry(*number).or_default().has_short_grace = true;
+            self.run.overrides.lock().entry(*number).or_default().has_short_grace = true;
         }
         self.site.kill(&nodes);
         self.site.start(&nodes);

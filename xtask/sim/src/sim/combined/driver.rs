@@ -10,7 +10,7 @@ use super::{
     episodes::vnodes::VnodeLedger,
     feeds::Mirror,
     node::Node,
-    site::{CheckResult, Run, Site, eventually, failed, lock},
+    site::{CheckResult, Run, Site, eventually, failed},
     tasks::Probes,
     time::TimeCounts,
     workloads::{KEYS, PLAIN, Workload},
@@ -26,16 +26,13 @@ use futures_util::{
     future::{try_join, try_join_all, try_join3, try_join4},
     stream::FuturesUnordered,
 };
+use parking_lot::Mutex;
 use rondel_core::{
     env::Rng,
     testing::{Control, Sim},
 };
 use rondel_kv::{Bucket, PropsChange};
-use std::{
-    cell::Cell,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{cell::Cell, sync::Arc, time::Duration};
 use xtask_history::Counts;
 
 /// Separates the timestamps of consecutive writes, by which last-write-wins orders them.
@@ -98,9 +95,9 @@ pub(in crate::sim) async fn play(sim: &Sim, plan: &Plan, course: &Mutex<Course>)
         Focus::Vnodes(rounds) => Box::pin(driver.move_vnodes(rounds)).await,
     };
 
-    let mut course = lock(course);
-    course.answers = *lock(&run.answers);
-    course.attempts = *lock(&run.attempts.counts);
+    let mut course = course.lock();
+    course.answers = *run.answers.lock();
+    course.attempts = *run.attempts.counts.lock();
     course.operations = std::mem::take(&mut driver.operations);
     course.judged = driver.judged.clone();
     course.time_counts = driver.time_counts.clone();

@@ -8,21 +8,18 @@ use super::{
     feeds::{FeedSource, gives_up_data},
     ledger::{Key, Versions},
     node::Node,
-    site::{CheckResult, Run, Site, eventually, failed, lock},
+    site::{CheckResult, Run, Site, eventually, failed},
     workloads::{KEYS, Workload, parse_key},
 };
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use rondel_core::{
     env::{Env, Rng},
     feed::{ChangeConsumer, DeliveryError, FeedState, Poll, RawChange},
     testing::Control,
     vnode::BoxError,
 };
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::oneshot;
 
 const FEED: &str = "hook";
@@ -83,7 +80,7 @@ impl Hook {
 
         node.cluster.env().spawn("hook", async move {
             loop {
-                let current = lock(&hook.copies).feed;
+                let current = hook.copies.lock().feed;
                 if let Some(feed) = feeds.get(FEED).ok().filter(|feed| Some(feed.id()) == current) {
                     feed.deliver_to(&Caller { hook: hook.clone(), env: env.clone(), feed: feed.id() }).await;
                 }
@@ -94,7 +91,7 @@ impl Hook {
 
     async fn check(&self, site: &Site, episode: Option<Episode>) -> CheckResult {
         let node = site.first_node().await?;
-        let is_new_cluster = lock(&self.copies).feed.is_none();
+        let is_new_cluster = self.copies.lock().feed.is_none();
         match node.cluster.feeds().get(FEED).map(|feed| feed.state()) {
             _ if is_new_cluster => self.create_feed(&node).await?,
             Ok(FeedState::Active) => {}
@@ -104,9 +101,9 @@ impl Hook {
             state => return Err(format!("the feed is {state:?}")),
         }
 
-        lock(&self.copies).is_calm = true;
+        self.copies.lock().is_calm = true;
         eventually(&self.control, async || self.compare(site)).await?;
-        lock(&self.copies).is_calm = false;
+        self.copies.lock().is_calm = false;
         Ok(())
     }
 
@@ -122,12 +119,12 @@ impl Hook {
         })
         .await?;
 
-        *lock(&self.copies) = Copies { feed: Some(feed.id()), ..Copies::default() };
+        *self.copies.lock() = Copies { feed: Some(feed.id()), ..Copies::default() };
         Ok(())
     }
 
     fn compare(&self, site: &Site) -> CheckResult {
-        let copies = lock(&self.copies);
+        let copies = self.copies.lock();
         copies.violation.clone().map_or(Ok(()), Err)?;
         if copies.in_flight > 0 {
             return Err("a call never takes effect".into());
@@ -161,7 +158,7 @@ impl Hook {
     }
 
     fn land(&self, feed: u64, change: &RawChange) {
-        let mut copies = lock(&self.copies);
+        let mut copies = self.copies.lock();
         if copies.feed != Some(feed) {
             return;
         }
@@ -206,10 +203,10 @@ impl ChangeConsumer for Caller {
 
     fn deliver<'a>(&'a self, changes: &'a [RawChange]) -> BoxFuture<'a, Result<(), DeliveryError>> {
         Box::pin(async move {
-            let mut rng = lock(&self.hook.rng).fork();
+            let mut rng = self.hook.rng.lock().fork();
             self.env.sleep(rng.between(Duration::ZERO, DEPARTURE_MAX)).await;
 
-            let is_slow = rng.chance(SLOW_CHANCE) && !lock(&self.hook.copies).is_calm;
+            let is_slow = rng.chance(SLOW_CHANCE) && !self.hook.copies.lock().is_calm;
             let delay = if is_slow { rng.between(Duration::ZERO, SLOW_MAX) } else { Duration::ZERO };
             let answer = self.send(changes[0].clone(), delay);
             if is_slow && rng.chance(0.5) {
@@ -227,7 +224,7 @@ impl Caller {
         let hook = self.hook.clone();
         let feed = self.feed;
 
-        let mut copies = lock(&self.hook.copies);
+        let mut copies = self.hook.copies.lock();
         copies.in_flight += usize::from(copies.feed == Some(feed));
         drop(copies);
 

@@ -19,6 +19,7 @@ use crate::sim::{
     run::{ANTI_ENTROPY_INTERVAL, DEADLINE_MAX, REAP_AFTER},
 };
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use rondel_core::{
     env::{CallbackFaults, Rng},
     node::{Founding, NodeConfig, Origin},
@@ -30,7 +31,7 @@ use std::{
     fmt::Display,
     ops::RangeInclusive,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicU32, Ordering},
     },
     time::Duration,
@@ -139,22 +140,22 @@ impl Run {
     }
 
     pub(super) fn count_request(&self, is_answered: bool) {
-        let mut answers = lock(&self.answers);
+        let mut answers = self.answers.lock();
         answers.asked += 1;
         answers.answered += usize::from(is_answered);
     }
 
     pub(super) fn note_disturbance(&self, kind: Disturbance, period: RangeInclusive<Duration>) {
-        lock(&self.disturbances).note(kind, period);
+        self.disturbances.lock().note(kind, period);
     }
 
     pub(super) fn was_disturbed(&self, kind: Disturbance, period: RangeInclusive<Duration>) -> bool {
-        lock(&self.disturbances).occurred(kind, period)
+        self.disturbances.lock().occurred(kind, period)
     }
 
     /// Returns the number in a node's name.
     pub(super) fn name_number(&self, node: u32) -> u32 {
-        lock(&self.overrides).get(&node).and_then(|overrides| overrides.name).unwrap_or(node)
+        self.overrides.lock().get(&node).and_then(|overrides| overrides.name).unwrap_or(node)
     }
 
     /// Configures a node of a cluster that was formed with `shape`.
@@ -187,7 +188,7 @@ impl Run {
             }
         }
 
-        let overrides = lock(&self.overrides).get(&node).copied().unwrap_or_default();
+        let overrides = self.overrides.lock().get(&node).copied().unwrap_or_default();
         config.name = TestCluster::name_of(self.name_number(node));
         if overrides.discovers {
             config.origin = Origin::Found(Founding::default());
@@ -279,7 +280,7 @@ impl Site {
     }
 
     pub(super) fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        lock(&self.ledger)
+        self.ledger.lock()
     }
 
     /// Gives `access` the ledger's record of a key.
@@ -300,7 +301,7 @@ impl Site {
 
     /// Returns the services of a node if it is running, and starts them in a new process.
     pub(super) fn running(&self, number: u32) -> Option<Arc<Node>> {
-        let mut nodes = lock(&self.nodes);
+        let mut nodes = self.nodes.lock();
         let Some(cluster) = self.cluster.running(number) else {
             self.note_panics(nodes.remove(&number));
             return None;
@@ -333,7 +334,7 @@ impl Site {
 
     /// Returns a node's ports for requests and for bulk transfers.
     pub(super) fn ports(&self, node: u32) -> [u16; 2] {
-        lock(&self.run.overrides).get(&node).copied().unwrap_or_default().ports()
+        self.run.overrides.lock().get(&node).copied().unwrap_or_default().ports()
     }
 
     pub(super) fn kill(&self, nodes: &[u32]) {
@@ -409,7 +410,7 @@ impl Site {
     pub(super) async fn settle(&self) -> CheckResult {
         self.cluster.settle().await.map_err(|unsettled| unsettled.to_string())?;
 
-        lock(&self.nodes).values().for_each(|process| self.note_panics(Some(process.clone())));
+        self.nodes.lock().values().for_each(|process| self.note_panics(Some(process.clone())));
         self.panic.get().map_or(Ok(()), |faults| Err(format!("a service has panicked: {faults:?}")))
     }
 
@@ -489,8 +490,4 @@ pub(super) async fn within<T>(
 /// Turns the error of an operation that must succeed into a violation.
 pub(super) fn failed<E: Display>(operation: &'static str) -> impl Fn(E) -> String {
     move |error| format!("{operation} fails: {error}")
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

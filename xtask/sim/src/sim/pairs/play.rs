@@ -14,6 +14,7 @@ use crate::sim::{
     run::Violation,
     tally::Tally,
 };
+use parking_lot::Mutex;
 use rondel_core::{
     Cluster,
     env::{Rng, TaskHandle},
@@ -27,7 +28,7 @@ use rondel_kv::{KvVnode, Object, view};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -118,7 +119,7 @@ pub(crate) async fn play(run: &Run, pair: &Pair, course: &Arc<Mutex<Course>>) ->
     let committed = Arc::default();
     let play = Play { run, pair: pair.clone(), work: work.clone(), rng, course: course.clone(), committed };
     let violations = play.play().await;
-    course.lock().unwrap_or_else(PoisonError::into_inner).answers = work.answers();
+    course.lock().answers = work.answers();
     violations
 }
 
@@ -340,7 +341,7 @@ impl Play<'_> {
                 if let Some(node) = change.kind.leaver().filter(|node| !cluster.control().is_running(*node)) {
                     work.book().lose(node, now);
                 }
-                committed.lock().unwrap_or_else(PoisonError::into_inner).insert(index, now);
+                committed.lock().insert(index, now);
                 let _ = done.send(());
             });
             ended
@@ -357,7 +358,7 @@ impl Play<'_> {
             let mut over = [false; 2];
             loop {
                 let now = cluster.control().elapsed();
-                let committed = committed.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                let committed = committed.lock().clone();
                 let mut is_there = [false; 2];
                 for (number, spell) in spells.iter().enumerate() {
                     let change = changes.iter().position(|change| change.kind.is_about(spell.node));
@@ -379,7 +380,7 @@ impl Play<'_> {
                 if is_there == [true, true] {
                     let mut pair = spells.map(|spell| spell.trouble);
                     pair.sort_unstable();
-                    course.lock().unwrap_or_else(PoisonError::into_inner).met.insert(pair);
+                    course.lock().met.insert(pair);
                 }
                 cluster.control().sleep(WATCH_EVERY).await;
             }

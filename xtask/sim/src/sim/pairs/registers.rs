@@ -3,15 +3,13 @@
 
 use super::{
     book::{Book, Key, WriteOutcome},
-    work::{TIMEOUT, VERSIONS_MAX, Work, lock},
+    work::{TIMEOUT, VERSIONS_MAX, Work},
 };
 use crate::sim::history::SiblingId;
+use parking_lot::Mutex;
 use rondel_core::{Cluster, env::Rng};
 use rondel_kv::{Bucket, Content, GetOptions, PropsChange, PutOptions};
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 /// How many there are.
 const REGISTERS: u32 = 6;
@@ -72,7 +70,7 @@ impl Registers {
         let Some(client) = self.work.client_of(node) else { return };
         let began = self.work.control().elapsed();
         let number = {
-            let mut book = lock(&self.book);
+            let mut book = self.book.lock();
             if book.writes(key).len() >= VERSIONS_MAX {
                 return;
             }
@@ -90,7 +88,7 @@ impl Registers {
             _ => WriteOutcome::Unknown,
         };
         let holders = self.work.control().net().in_touch(node, began).into_iter().collect();
-        lock(&self.book).end(key, number, told, holders, 1);
+        self.book.lock().end(key, number, told, holders, 1);
     }
 
     async fn read(&self, node: u32, key: Key) {
@@ -106,10 +104,10 @@ impl Registers {
             .collect();
         let fault = match &seen {
             None => Some("gives what nobody wrote".to_owned()),
-            Some(seen) => lock(&self.book).fault_of(key, &look, seen).map(|fault| fault.to_string()),
+            Some(seen) => self.book.lock().fault_of(key, &look, seen).map(|fault| fault.to_string()),
         };
         if let Some(fault) = fault {
-            let (at, writes) = (look.ended.as_secs_f64(), lock(&self.book).story(key));
+            let (at, writes) = (look.ended.as_secs_f64(), self.book.lock().story(key));
             let how = format!("at {at:.3} s a read of register {key} gives {seen:?}: it {fault} ({writes})");
             self.work.note(node, "the last write has not won", how);
         }

@@ -9,6 +9,7 @@ use crate::sim::{
     run::{Violation, at_node},
 };
 use futures_util::StreamExt;
+use parking_lot::{Mutex, MutexGuard};
 use rondel_core::{
     Cluster,
     env::Rng,
@@ -23,7 +24,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -117,24 +118,24 @@ impl Work {
     }
 
     pub(super) fn book(&self) -> MutexGuard<'_, Book> {
-        lock(&self.0.book)
+        self.0.book.lock()
     }
 
     pub(super) fn answers(&self) -> Answers {
-        *lock(&self.0.answers)
+        *self.0.answers.lock()
     }
 
     pub(super) fn is_now(&self, when: Phase) {
-        *lock(&self.0.when) = when;
+        *self.0.when.lock() = when;
     }
 
     /// Records that a node has left and handed off all its data.
     pub(super) fn is_gone(&self, node: u32) {
-        *lock(&self.0.gone) |= BitSet::one(node);
+        *self.0.gone.lock() |= BitSet::one(node);
     }
 
     pub(super) fn violations(&self) -> Vec<Violation> {
-        let wrong = lock(&self.0.wrong);
+        let wrong = self.0.wrong.lock();
         let told = wrong.iter().map(|((when, node, what), ViolationCount { times, first })| {
             Violation(format!("{what} {when}, at node {node}, {times} times; first: {first}"))
         });
@@ -143,8 +144,8 @@ impl Work {
 
     pub(super) fn note(&self, node: u32, what: impl Into<String>, how: String) {
         self.control().note(&how);
-        let when = *lock(&self.0.when);
-        let mut wrong = lock(&self.0.wrong);
+        let when = *self.0.when.lock();
+        let mut wrong = self.0.wrong.lock();
         wrong.entry((when, node, what.into())).or_insert(ViolationCount { times: 0, first: how }).times += 1;
     }
 
@@ -170,7 +171,7 @@ impl Work {
                 && !net.is_cut(*other, node)
         };
         let heard: BitSet = cluster.seen_up_by(node).into_iter().filter(is_heard).collect();
-        heard | *lock(&self.0.gone)
+        heard | *self.0.gone.lock()
     }
 
     /// Whether a node can reach all others.
@@ -187,14 +188,14 @@ impl Work {
     ) -> Option<(T, ReadWindow)> {
         let running = self.0.cluster.running(node)?;
         let (began, heard) = (self.control().elapsed(), self.heard(node));
-        lock(&self.0.answers).asked += 1;
+        self.0.answers.lock().asked += 1;
         let answer = at_node(self.control(), &running, TIMEOUT + PATIENCE, question).await?;
         let look = ReadWindow { began, ended: self.control().elapsed(), heard: heard & self.heard(node) };
         Some((answer, look))
     }
 
     fn count_answer(&self) {
-        lock(&self.0.answers).answered += 1;
+        self.0.answers.lock().answered += 1;
     }
 
     /// Reads a key through a node; gives what a writer needs.
@@ -470,8 +471,4 @@ fn nothing_was_done(error: &PutError) -> bool {
         PutError::Request(error) => error.nothing_was_done(),
         _ => true,
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,11 +1,12 @@
 //! A disk with one unreadable sector, which a write of its whole page remaps.
 
 use super::PAGE_BYTES;
+use parking_lot::Mutex;
 use rondel_env::{Disk, File};
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
 /// Wraps a disk, or its file at `path`.
@@ -23,7 +24,7 @@ impl BadSector<dyn Disk> {
     }
 
     pub(super) fn is_remapped(&self) -> bool {
-        self.page_at.lock().unwrap().is_none()
+        self.page_at.lock().is_none()
     }
 }
 
@@ -67,7 +68,7 @@ impl Disk for BadSector<dyn Disk> {
 
 impl BadSector<dyn File> {
     fn check(&self, offset: u64, len: usize) -> io::Result<()> {
-        match *self.page_at.lock().unwrap() {
+        match *self.page_at.lock() {
             Some(at) if offset.max(at) < (offset + len as u64).min(at + PAGE_BYTES as u64) => {
                 Err(io::Error::from_raw_os_error(libc::EIO))
             }
@@ -84,7 +85,7 @@ impl File for BadSector<dyn File> {
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let end = offset + bytes.len() as u64;
-        self.page_at.lock().unwrap().take_if(|at| offset <= *at && *at + PAGE_BYTES as u64 <= end);
+        self.page_at.lock().take_if(|at| offset <= *at && *at + PAGE_BYTES as u64 <= end);
 
         // A partial write has to read the rest of the page.
         self.check(offset, bytes.len())?;

@@ -6,11 +6,7 @@ use super::{
     model::{Change, Fact, State},
     requests::{self, Action, Outcome},
 };
-use crate::sim::combined::{
-    ledger::Key,
-    site::{CheckResult, lock},
-    workloads::Failure,
-};
+use crate::sim::combined::{ledger::Key, site::CheckResult, workloads::Failure};
 use futures_util::future::{try_join, try_join_all};
 use rondel_s3::{Lock, Retention, RetentionMode};
 use std::{cell::Cell, time::Duration};
@@ -48,8 +44,8 @@ impl Archive<'_> {
     async fn race(self) -> CheckResult {
         let mut rng = self.state.rng();
         let outage = if rng.chance(0.1) { rng.between(Duration::ZERO, OUTAGE_MAX) } else { Duration::ZERO };
-        let outage_end = Some(self.state.now() + outage).max(*lock(&self.state.outage_end));
-        *lock(&self.state.outage_end) = outage_end;
+        let outage_end = Some(self.state.now() + outage).max(*self.state.outage_end.lock());
+        *self.state.outage_end.lock() = outage_end;
 
         // The first key gets most versions, so that it has several pages.
         let key = if rng.chance(0.75) { 0 } else { KEYS - 1 };

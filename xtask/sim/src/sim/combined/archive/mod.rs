@@ -19,18 +19,19 @@ use super::{
     Episode,
     client::{Checked, retry},
     node::Node,
-    site::{CheckResult, LIVENESS_MAX, Run, Site, lock, within},
+    site::{CheckResult, LIVENESS_MAX, Run, Site, within},
     workloads::{Failure, s3::owner},
 };
 use journal::{Id, Journal};
 use model::State;
+use parking_lot::{Mutex, MutexGuard};
 use requests::{Action, Outcome};
 use rondel_core::{env::Rng, testing::Control};
 use rondel_s3::{Keyring, Settings, Store};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Debug,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
     time::Duration,
 };
 use transport::LossyTransport;
@@ -90,7 +91,7 @@ impl ArchiveState {
     /// Gives a new process its keys, and starts its outbox.
     pub(super) fn attach(self: &Arc<Self>, node: &Node) {
         node.s3().use_small_pages();
-        node.s3().set_keyring(keyring(*lock(&self.master_keys)));
+        node.s3().set_keyring(keyring(*self.master_keys.lock()));
 
         let transport = LossyTransport { source: node.s3().clone(), state: self.clone() };
         node.cluster.env().spawn("s3-outbox", node.s3().clone().deliver_outbox(Arc::new(transport)));
@@ -102,7 +103,7 @@ impl ArchiveState {
     }
 
     fn rng(&self) -> Rng {
-        lock(&self.rng).fork()
+        self.rng.lock().fork()
     }
 }
 
@@ -186,7 +187,7 @@ impl<'a> Archive<'a> {
     }
 
     async fn drain(self) -> CheckResult {
-        *lock(&self.state.outage_end) = None;
+        *self.state.outage_end.lock() = None;
         self.insist("draining the outbox", async |store| match &store.backlogs().await?[..] {
             [one, other] if one.keys + other.keys == 0 => Ok(()),
             backlogs => Err(Failure::Refused(format!("{backlogs:?}"))),
@@ -199,7 +200,7 @@ impl<'a> Archive<'a> {
         let replica = remote.call(requests::read_all(remote.s3().clone(), self.state.replica.clone())).await;
         let replica = replica.map_err(|failure| format!("reading the replica fails: {failure:?}"))?;
 
-        let expiry_markers = lock(&self.state.expiry_markers).clone();
+        let expiry_markers = self.state.expiry_markers.lock().clone();
         if let Some(id) = expiry_markers.iter().find(|id| replica.contains_key(id)) {
             return Err(format!("the replica has the lifecycle rule's delete marker {id:?}"));
         }
@@ -207,7 +208,7 @@ impl<'a> Archive<'a> {
         // The serial tells such markers, also if they were restored and so have no event in this cluster.
         let is_replicated = |id: &Id| id.1 & u128::from(u64::MAX) != u128::from(u64::MAX);
         for (id, state) in contents.iter().filter(|(id, _)| is_replicated(id)) {
-            let is_reverted = lock(&self.state.reverted).contains(id);
+            let is_reverted = self.state.reverted.lock().contains(id);
             match replica.get(id) {
                 Some(copy) if copy == state || is_reverted && copy.payload == state.payload => {}
                 copy => return Err(format!("version {id:?} is {state:?}, and its replica is {copy:?}")),
@@ -263,7 +264,7 @@ impl<'a> Archive<'a> {
     }
 
     fn journal(self) -> MutexGuard<'a, Journal> {
-        lock(&self.state.journal)
+        self.state.journal.lock()
     }
 }
 

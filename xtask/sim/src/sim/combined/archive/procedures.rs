@@ -9,7 +9,7 @@ use super::{
     requests::{Action, TEMPORARY, attributes, is_multipart, payload, state_of},
 };
 use crate::sim::combined::{
-    site::{CheckResult, DETECTION, Run, Site, eventually, failed, lock},
+    site::{CheckResult, DETECTION, Run, Site, eventually, failed},
     workloads::s3::{body, collect_all, etag_of},
 };
 use bytes::Bytes;
@@ -192,7 +192,7 @@ impl Archive<'_> {
                 ));
             }
             if !is_new_cluster && !held.contains_key(id) {
-                lock(&self.state.reverted).insert(*id);
+                self.state.reverted.lock().insert(*id);
             }
         }
 
@@ -287,7 +287,7 @@ impl Archive<'_> {
 
     /// Replaces the key file of all nodes.
     fn distribute(self, keys: &'static [[u8; 32]]) {
-        *lock(&self.state.master_keys) = keys;
+        *self.state.master_keys.lock() = keys;
         for node in self.site.cluster.nodes().into_iter().filter_map(|number| self.site.running(number)) {
             node.s3().set_keyring(keyring(keys));
         }

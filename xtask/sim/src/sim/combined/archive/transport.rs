@@ -5,10 +5,7 @@ use super::{
     ArchiveState, bucket_documents, owner,
     requests::{download, serial_of},
 };
-use crate::sim::combined::{
-    site::lock,
-    workloads::{Failure, s3::body},
-};
+use crate::sim::combined::workloads::{Failure, s3::body};
 use futures_util::future::BoxFuture;
 use rondel_core::vnode::BoxError;
 use rondel_s3::{Bucket, Error, EventBatch, EventKind, OutboxTransport, Replication, Store, Version};
@@ -33,9 +30,9 @@ impl OutboxTransport for LossyTransport {
             let key = batch.key.parse().map_err(Failure::wrong)?;
             let expiries =
                 batch.events.iter().filter(|it| it.kind == EventKind::LifecycleDeleteMarkerCreated);
-            lock(&self.state.expiry_markers).extend(expiries.map(|event| (key, serial_of(event.version))));
+            self.state.expiry_markers.lock().extend(expiries.map(|event| (key, serial_of(event.version))));
 
-            let mut journal = lock(&self.state.journal);
+            let mut journal = self.state.journal.lock();
             batch.events.iter().try_for_each(|event| journal.receive(key, event)).map_err(Failure::Wrong)
         }))
     }
@@ -56,7 +53,7 @@ impl LossyTransport {
         let mut rng = self.state.rng();
         self.state.control.sleep(rng.between(Duration::ZERO, DELAY_MAX)).await;
 
-        let outage_end = *lock(&self.state.outage_end);
+        let outage_end = *self.state.outage_end.lock();
         let loss_chance = if outage_end.is_some() { LOSS_CHANCE } else { 0.0 };
         if outage_end.is_some_and(|end| self.state.now() < end) || rng.chance(loss_chance) {
             return Err("the target is unreachable".into());
@@ -64,7 +61,7 @@ impl LossyTransport {
 
         let response = request.await;
         if let Err(Failure::Wrong(problem)) = &response {
-            lock(&self.state.journal).violation.get_or_insert(format!("in a delivery, {problem}"));
+            self.state.journal.lock().violation.get_or_insert(format!("in a delivery, {problem}"));
         }
         if rng.chance(loss_chance) {
             return Err("the reply is lost".into());

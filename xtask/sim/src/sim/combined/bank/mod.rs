@@ -13,7 +13,7 @@ pub(super) use books::Books;
 use super::{
     backup::Backup,
     client::retry,
-    site::{CheckResult, Site, eventually, lock},
+    site::{CheckResult, Site, eventually},
     workloads::{KEYS, Objects, Workload},
 };
 use books::{Accounts, TOTAL, check_total};
@@ -186,7 +186,7 @@ impl<'a> Bank<'a> {
     }
 
     fn rng(&self) -> Rng {
-        lock(&self.site.run.bank_rng).fork()
+        self.site.run.bank_rng.lock().fork()
     }
 
     fn now(&self) -> Duration {

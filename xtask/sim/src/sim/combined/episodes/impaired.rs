@@ -3,7 +3,7 @@
 use crate::sim::combined::{
     client::Contract,
     driver::Driver,
-    site::{CheckResult, DETECTION, eventually, failed, lock},
+    site::{CheckResult, DETECTION, eventually, failed},
 };
 use rondel_core::{consensus::Wish, testing::Spoil};
 use std::collections::BTreeSet;
@@ -29,7 +29,7 @@ impl Driver {
                 run.map_or(path.ends_with(file), |(run, _)| run == path)
             });
         }
-        lock(&self.run.overrides).entry(impaired).or_default().refill_bytes_per_s = Some(SLOW_BYTES_PER_S);
+        self.run.overrides.lock().entry(impaired).or_default().refill_bytes_per_s = Some(SLOW_BYTES_PER_S);
         self.site.start(restarted);
 
         self.with_clients(Contract::OWNERS, async |driver| {
@@ -42,7 +42,7 @@ impl Driver {
         })
         .await?;
 
-        lock(&self.run.overrides).entry(impaired).or_default().refill_bytes_per_s = None;
+        self.run.overrides.lock().entry(impaired).or_default().refill_bytes_per_s = None;
         self.site.cluster.restart(impaired);
         Ok(())
     }
@@ -108,7 +108,7 @@ impl Driver {
         self.site.kill_during_transfer(&moved).await?;
         self.pause(DETECTION).await;
         for number in &moved {
-            lock(&self.run.overrides).entry(*number).or_default().port_offset += 2;
+            self.run.overrides.lock().entry(*number).or_default().port_offset += 2;
         }
         self.site.start(&moved);
 

@@ -16,15 +16,11 @@ use super::{
 };
 use crate::sim::plan::small;
 use futures_util::future::{join3, try_join};
+use parking_lot::Mutex;
 use rondel_core::{env::Rng, testing::Shape};
 use route::RouteState;
 use side::Side;
-use std::{
-    cell::Cell,
-    collections::BTreeSet,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{cell::Cell, collections::BTreeSet, sync::Arc, time::Duration};
 
 const BUCKET: &str = "replicated";
 const KEYS: Key = 3;

@@ -4,14 +4,15 @@ use super::BUCKET;
 use crate::sim::combined::{
     archive::download,
     node::Node,
-    site::{Site, lock},
+    site::Site,
     workloads::{Failure, s3::body},
 };
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use rondel_core::{env::Rng, testing::Control, vnode::BoxError};
 use rondel_s3::{Bucket, CurrentRecord, EventBatch, OutboxTransport, Replication, Store, Version};
 use std::{
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -64,7 +65,7 @@ impl Route {
 
     /// Returns whether the next mishap occurs.
     fn draws_mishap(&self) -> bool {
-        *lock(&self.state) == RouteState::Lossy && lock(&self.rng).chance(MISHAP_CHANCE)
+        *self.state.lock() == RouteState::Lossy && self.rng.lock().chance(MISHAP_CHANCE)
     }
 }
 
@@ -77,8 +78,8 @@ impl Sender {
         current: CurrentRecord,
     ) -> Result<(), Failure> {
         let route = &self.route;
-        let mut rng = lock(&route.rng).fork();
-        let is_lost = route.draws_mishap() || *lock(&route.state) == RouteState::Cut;
+        let mut rng = route.rng.lock().fork();
+        let is_lost = route.draws_mishap() || *route.state.lock() == RouteState::Cut;
         let node =
             route.destination.upgrade().and_then(|site| site.any_serving(&mut rng)).filter(|_| !is_lost);
         let node = node.ok_or_else(|| Failure::refused("the destination is unreachable"))?;

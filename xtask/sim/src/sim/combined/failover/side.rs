@@ -7,9 +7,10 @@ use super::{
 use crate::sim::combined::{
     archive::download,
     ledger::{Key, Version},
-    site::{CheckResult, LIVENESS_MAX, Site, eventually, failed, lock, within},
+    site::{CheckResult, LIVENESS_MAX, Site, eventually, failed, within},
     workloads::{Failure, s3},
 };
+use parking_lot::Mutex;
 use rondel_core::{env::Rng, testing::CrashMode};
 use rondel_s3::{
     Attributes, Bucket, Conditions, Error, Expiry, LifecycleRule, Replication, ReplicationRule, Store,
@@ -19,7 +20,7 @@ use std::{
     cell::Cell,
     collections::{BTreeMap, BTreeSet},
     fmt::Debug,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
@@ -176,13 +177,13 @@ impl Side {
     }
 
     pub(super) fn set_route(&self, state: RouteState) {
-        *lock(&self.route.state) = state;
+        *self.route.state.lock() = state;
     }
 
     /// Kills, crashes, pauses or isolates one node after another, until `is_over`.
     pub(super) async fn suffer_faults(&self, is_over: &Cell<bool>) {
         let cluster = &self.site.cluster;
-        let mut rng = lock(&self.rng).fork();
+        let mut rng = self.rng.lock().fork();
 
         while !is_over.get() {
             let nodes = cluster.nodes();
@@ -217,7 +218,7 @@ impl Side {
     {
         let control = &self.site.run.control;
         eventually(control, async || {
-            let node = self.site.any_serving(&mut lock(&self.rng)).ok_or("no node serves")?;
+            let node = self.site.any_serving(&mut self.rng.lock()).ok_or("no node serves")?;
             let store = node.s3().clone();
             let call = node.call(Box::pin(async move {
                 let bucket = store.bucket(BUCKET).await?;

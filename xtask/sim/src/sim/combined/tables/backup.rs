@@ -4,7 +4,7 @@ use super::history::{Contents, KEYS, contents_of, value_of};
 use crate::sim::combined::{
     Episode,
     driver::Driver,
-    site::{CheckResult, Site, eventually, failed, lock},
+    site::{CheckResult, Site, eventually, failed},
 };
 use rondel_dynamodb::model::decode_item;
 use rondel_server::{backup::Row, services::RestoreOptions};
@@ -55,7 +55,7 @@ impl TableBackup {
         let contents = client.check_indexes().await?;
         client.read_stream().await?;
 
-        let mut history = lock(&site.table);
+        let mut history = site.table.lock();
         let mut expected = history.base.clone();
         expected.extend(
             self.contents()?.into_iter().filter(|(key, _)| replace || !history.base.contains_key(key)),
@@ -80,7 +80,7 @@ impl Driver {
             return Ok(());
         };
 
-        let replace = lock(&self.run.table_rng).chance(0.5);
+        let replace = self.run.table_rng.lock().chance(0.5);
         backup
             .table
             .restore(&self.site, replace)

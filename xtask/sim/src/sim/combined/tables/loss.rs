@@ -3,7 +3,7 @@
 use super::{TableClient, history::KEYS, requests::key_item};
 use crate::sim::combined::{
     loss::Loss,
-    site::{CheckResult, failed, lock},
+    site::{CheckResult, failed},
 };
 use std::{collections::BTreeMap, ops::RangeInclusive, time::Duration};
 use xtask_history::transactions::{Effect, Outcome, Transaction};
@@ -27,7 +27,7 @@ impl TableClient<'_> {
         for key in 0..KEYS {
             let row = table.item_key(&key_item(key)).map_err(failed("encoding a key"))?;
             let is_spared = loss.spared.contains(ITEMS, &row);
-            let period = excused_period(key, is_spared, &loss, &lock(&self.site.table).requests);
+            let period = excused_period(key, is_spared, &loss, &self.site.table.lock().requests);
             harm.0.extend(period.map(|period| (key, period)));
         }
 

@@ -13,7 +13,7 @@ pub(super) use history::TableHistory;
 use super::{
     Episode,
     client::{Checked, retry},
-    site::{CheckResult, DETECTION, Site, eventually, failed, lock},
+    site::{CheckResult, DETECTION, Site, eventually, failed},
 };
 use futures_util::future::try_join3;
 use history::{Contents, KEYS, contents_of};
@@ -41,7 +41,7 @@ impl Site {
     /// Puts and gets an item through the node `entry`. No background client competes for it.
     pub(super) async fn use_resting_item(&self, entry: u32) -> Checked {
         let client = TableClient { site: self, entry: Some(entry) };
-        let key = lock(&self.table).resting_key;
+        let key = self.table.lock().resting_key;
         let written = client.write(vec![Access::put(key, Condition::Any, client.new_value())], false).await?;
         let read = client.read(vec![key]).await?;
         Ok(written.and(read.map(drop)))
@@ -49,7 +49,7 @@ impl Site {
 
     /// Writes an item that no background client changes, so that only a salvage can undo its loss.
     pub(super) async fn write_resting_item(&self) -> CheckResult {
-        let key = lock(&self.table).resting_key;
+        let key = self.table.lock().resting_key;
         self.table_client().overwrite([key]).await
     }
 
@@ -78,15 +78,15 @@ impl Site {
         }
 
         let client = self.table_client();
-        let mut rng = lock(&self.run.table_rng).fork();
+        let mut rng = self.run.table_rng.lock().fork();
         let is_over = Cell::new(false);
         let losses_before = client.loss_number().await?;
         // The client leaves two items untouched, so that only the backfill can index them.
         let mut keys = Vec::from_iter(0..KEYS);
         rng.shuffle(&mut keys);
-        lock(&self.table).resting_key = keys[0];
+        self.table.lock().resting_key = keys[0];
         let load = async {
-            let mut rng = lock(&self.run.table_rng).fork();
+            let mut rng = self.run.table_rng.lock().fork();
             while !is_over.get() {
                 client.step(&keys[2..], &mut rng).await?;
                 self.run.control.sleep(rng.between(Duration::ZERO, PAUSE_MAX)).await;
@@ -128,7 +128,7 @@ impl TableClient<'_> {
     async fn create_if_absent(self) -> CheckResult {
         let node = self.site.first_node().await?;
         let schema = TableSchema {
-            is_spread: lock(&self.site.run.table_rng).chance(0.3),
+            is_spread: self.site.run.table_rng.lock().chance(0.3),
             indexes: vec![
                 index("local".into(), IndexScope::Local),
                 index("global".into(), IndexScope::Global),
@@ -172,7 +172,7 @@ impl TableClient<'_> {
         let control = &self.site.run.control;
 
         // A write supersedes those with unknown outcomes, which could otherwise take effect during the checks.
-        let uncertain = lock(&self.site.table).uncertain_keys();
+        let uncertain = self.site.table.lock().uncertain_keys();
         self.overwrite(uncertain).await?;
 
         // An index stays active during the backfill that follows a loss.
@@ -183,7 +183,7 @@ impl TableClient<'_> {
         self.read_stream().await?;
         let harm = self.harm().await?;
 
-        let mut history = lock(&self.site.table);
+        let mut history = self.site.table.lock();
         if has_loss {
             history.check_after_loss(&contents, control.elapsed(), &harm)?;
         } else {
@@ -245,7 +245,10 @@ impl TableClient<'_> {
         let stream = table.stream().ok_or("the stream is disabled")?;
         for shard in 0..STREAM_SHARDS {
             loop {
-                let from = *lock(&self.site.table)
+                let from = *self
+                    .site
+                    .table
+                    .lock()
                     .positions
                     .get(&(stream.id, shard))
                     .unwrap_or(&StreamPosition::OLDEST);
@@ -256,7 +259,7 @@ impl TableClient<'_> {
                     break;
                 }
 
-                let mut history = lock(&self.site.table);
+                let mut history = self.site.table.lock();
                 history.positions.insert((stream.id, shard), page.next.ok_or("the stream has ended")?);
                 history.records.extend(page.records);
             }

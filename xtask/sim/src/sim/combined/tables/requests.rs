@@ -4,11 +4,7 @@ use super::{
     RANKING, TABLE, TableClient,
     history::{KEYS, contents_of, value_of},
 };
-use crate::sim::combined::{
-    client::Checked,
-    site::{CheckResult, lock},
-    workloads::Failure,
-};
+use crate::sim::combined::{client::Checked, site::CheckResult, workloads::Failure};
 use futures_util::future::try_join;
 use rondel_core::env::Rng;
 use rondel_dynamodb::{
@@ -57,7 +53,7 @@ impl TableClient<'_> {
     pub(super) async fn write(self, accesses: Vec<Access>, is_update: bool) -> Checked {
         let invoked = self.site.run.control.elapsed();
         let deleted = accesses.iter().filter(|access| access.effect == Effect::Delete);
-        lock(&self.site.table).deleted.extend(deleted.map(|access| access.key));
+        self.site.table.lock().deleted.extend(deleted.map(|access| access.key));
         let writes = Vec::from_iter(accesses.iter().map(|access| to_write(access, is_update)));
         let request = move |store: TableStore, table: Arc<Table>| async move {
             let writes = Vec::from_iter(writes.into_iter().map(|write| (table.clone(), write)));
@@ -152,7 +148,7 @@ impl TableClient<'_> {
         let Ok(page) = response.await? else { return Ok(()) };
         let found = contents_of(page.items)?;
 
-        let mut history = lock(&self.site.table);
+        let mut history = self.site.table.lock();
         let mut staying =
             history.base.keys().filter(|key| *key % GROUPS == group && !history.deleted.contains(key));
         if let Some(key) = staying.find(|key| !found.contains_key(key)) {
@@ -167,7 +163,7 @@ impl TableClient<'_> {
         let control = &self.site.run.control;
         let request = Transaction { client: 0, invoked, completed: control.elapsed(), items, outcome };
         control.note(&format!("the table: {request}"));
-        lock(&self.site.table).requests.push(request);
+        self.site.table.lock().requests.push(request);
     }
 
     async fn send<T, F>(
@@ -179,7 +175,7 @@ impl TableClient<'_> {
         F: Future<Output = Result<T, TableError>> + Send + 'static,
     {
         let run = &self.site.run;
-        let Some(node) = self.site.entry_node(self.entry, &mut lock(&run.table_rng)) else {
+        let Some(node) = self.site.entry_node(self.entry, &mut run.table_rng.lock()) else {
             return Ok(Err(Failure::refused("no node serves")));
         };
 

@@ -7,11 +7,12 @@ use crate::sim::{
         feeds::{FeedSource, contains},
         ledger::{Key, Semantics, Versions},
         node::Node,
-        site::{CheckResult, lock},
+        site::CheckResult,
     },
     tally,
 };
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use rondel_core::{
     feed::{FeedDefinition, FeedError, RawChange},
     proto::Msg,
@@ -19,7 +20,7 @@ use rondel_core::{
     vnode::Vnode as _,
 };
 use rondel_dt::{Context, DtVnode, Fetched, Kind, UpdateOptions, Value};
-use std::{collections::BTreeMap, sync::Mutex};
+use std::collections::BTreeMap;
 
 pub(in crate::sim::combined) const BUCKET: &str = "maps";
 
@@ -43,7 +44,7 @@ impl Maps {
         let surplus = contents.counted - contents.made.iter().map(amount).sum::<i128>();
 
         // An actor that increments during a delete keeps its whole share, with the amounts of the deleted updates.
-        let deleted = lock(&self.deleted).get(&key).cloned().unwrap_or_default();
+        let deleted = self.deleted.lock().get(&key).cloned().unwrap_or_default();
         let lowest: i128 = deleted.iter().map(|version| amount(version).min(0)).sum();
         let highest: i128 = deleted.iter().map(|version| amount(version).max(0)).sum();
 
@@ -88,7 +89,7 @@ impl Workload for Maps {
             None => {
                 let Reading { versions, context, .. } = update.read.unwrap_or_default();
                 if self.allows_racing_deletes(update.key) {
-                    lock(&self.deleted).entry(update.key).or_default().extend(versions);
+                    self.deleted.lock().entry(update.key).or_default().extend(versions);
                 }
 
                 let context =

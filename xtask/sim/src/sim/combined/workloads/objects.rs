@@ -6,10 +6,11 @@ use crate::sim::combined::{
     feeds::{FeedSource, contains},
     ledger::{Key, Semantics, Version, Versions},
     node::Node,
-    site::{CheckResult, failed, lock},
+    site::{CheckResult, failed},
 };
 use async_trait::async_trait;
 use futures_util::TryStreamExt as _;
+use parking_lot::Mutex;
 use rondel_core::{
     feed::{FeedDefinition, FeedError, RawChange},
     proto::Msg,
@@ -23,7 +24,7 @@ use rondel_kv::{
     Sibling, Terms, view,
 };
 use serde_json::{Value, json};
-use std::{collections::BTreeMap, sync::Mutex};
+use std::collections::BTreeMap;
 
 const INDEX: &[u8] = b"group_int";
 /// The index of the bank's accounts by their versions.
@@ -102,7 +103,7 @@ impl Objects {
         if *found != (Content { expires_at_ms: found.expires_at_ms, ..self.content(version) }) {
             return Err(Failure::Wrong(format!("version {version} has the content {found:?}")));
         }
-        match (found.expires_at_ms, lock(&self.expiries_ms).get(&version)) {
+        match (found.expires_at_ms, self.expiries_ms.lock().get(&version)) {
             (None, None) => Ok(version),
             (Some(found), Some(expected))
                 if expected.iter().any(|it| found.abs_diff(*it) <= EXPIRY_TOLERANCE_MS) =>
@@ -180,7 +181,7 @@ impl Workload for Objects {
 
         if let Some(ttl) = node.kv.buckets().props(&self.bucket).map_err(Failure::refused)?.ttl {
             let expiry_ms = node.cluster.env().unix_ms() + ttl.as_secs() * 1_000;
-            lock(&self.expiries_ms).entry(version).or_default().push(expiry_ms);
+            self.expiries_ms.lock().entry(version).or_default().push(expiry_ms);
         }
         let options = PutOptions {
             context: context.unwrap_or_default(),

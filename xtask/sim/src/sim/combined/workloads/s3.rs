@@ -7,19 +7,20 @@ use crate::sim::combined::{
     backup::Backup,
     ledger::{Key, Semantics, Version, Versions},
     node::Node,
-    site::{CheckResult, Site, eventually, failed, lock},
+    site::{CheckResult, Site, eventually, failed},
 };
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{TryStreamExt as _, future::LocalBoxFuture, stream};
 use md5::{Digest as _, Md5};
+use parking_lot::Mutex;
 use rondel_s3::{
     Attributes, Body, Bucket, Completion, Conditions, Error, ListRequest, Owner, Store, VersionId,
     WriteOptions,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
@@ -93,7 +94,7 @@ impl Workload for S3Objects {
 
         match update.version {
             Some(version) => {
-                lock(&self.etags).insert(etag_of(&payload(version), layout(version).1), version);
+                self.etags.lock().insert(etag_of(&payload(version), layout(version).1), version);
                 let options = WriteOptions { conditions, request: update.request_id.map(|_| version.into()) };
                 let is_multipart = layout(version).1;
                 put(
@@ -128,7 +129,7 @@ impl Workload for S3Objects {
 
         let mut keys = Vec::new();
         for item in items {
-            let version = lock(&self.etags).get(&item.etag).copied();
+            let version = self.etags.lock().get(&item.etag).copied();
             let version = version.filter(|version| layout(*version).0 as u64 == item.size);
             let version = version.ok_or_else(|| Failure::Wrong(format!("no client has written {item:?}")))?;
             if group.is_none_or(|group| group == group_of(version)) {

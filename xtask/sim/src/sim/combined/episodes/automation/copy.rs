@@ -4,7 +4,7 @@ use super::ledger::KeyLedger;
 use crate::sim::combined::{
     driver::{Driver, plain},
     node::Node,
-    site::{CheckResult, Site, eventually, failed, lock},
+    site::{CheckResult, Site, eventually, failed},
 };
 use rondel_core::{
     node::{HostPort, OutboundHeldError},
@@ -75,7 +75,7 @@ impl Driver {
         let seeds: Vec<HostPort> = machines.iter().map(address).collect();
         for (original, machine) in originals.into_iter().zip(machines) {
             let name = self.run.name_number(original);
-            lock(&self.run.overrides).entry(machine).or_default().name = Some(name);
+            self.run.overrides.lock().entry(machine).or_default().name = Some(name);
             self.control.disk(machine).restore(&self.control.disk(original).snapshot());
 
             let scenario = self.run.scenario.clone();

@@ -12,7 +12,7 @@ use crate::sim::{
         Focus, Scenario,
         driver::Driver,
         node::Node,
-        site::{CheckResult, DETECTION, Site, eventually, failed, lock, poll_until_ok},
+        site::{CheckResult, DETECTION, Site, eventually, failed, poll_until_ok},
     },
     plan::Plan,
 };
@@ -194,7 +194,7 @@ impl Fleet<'_> {
     fn start_new(&mut self, namesake_of: Option<u32>) -> u32 {
         let node = self.driver.new_node();
         let name = namesake_of.map(|old| self.site.run.name_number(old));
-        lock(&self.site.run.overrides).entry(node).or_default().name = name;
+        self.site.run.overrides.lock().entry(node).or_default().name = name;
 
         self.prepare_discovery(node);
         self.site.cluster.add(node);
@@ -202,7 +202,7 @@ impl Fleet<'_> {
     }
 
     fn prepare_discovery(&self, node: u32) {
-        lock(&self.site.run.overrides).entry(node).or_default().discovers = true;
+        self.site.run.overrides.lock().entry(node).or_default().discovers = true;
         let site = Arc::downgrade(&self.site);
         let scenario = self.site.run.scenario.clone();
         self.site.cluster.install(node, move |builder| {

@@ -8,7 +8,7 @@ use crate::sim::combined::{
     client::Contract,
     driver::Driver,
     node::Node,
-    site::{CheckResult, Site, eventually, failed, lock, within},
+    site::{CheckResult, Site, eventually, failed, within},
     workloads::Failure,
 };
 use futures_util::future::{join3, try_join_all};
@@ -258,7 +258,7 @@ impl UpgradeLoad<'_> {
     }
 
     fn check_mails(&self) -> CheckResult {
-        let mut sent = lock(&self.site.run.outbox).clone();
+        let mut sent = self.site.run.outbox.lock().clone();
         for submission in self.history.borrow().iter().filter(|submission| submission.accounts.is_empty()) {
             let count = sent.extract_if(.., |slip| *slip == submission.slip).count();
             if !submission.allows(count > 0) {

@@ -8,6 +8,7 @@ use crate::sim::{
     run::at_node,
 };
 use futures_util::StreamExt;
+use parking_lot::Mutex;
 use rondel_core::{
     Cluster,
     env::Rng,
@@ -20,7 +21,7 @@ use rondel_kv::{
 use std::{
     collections::{BTreeMap, BTreeSet},
     pin::pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -37,12 +38,12 @@ struct Book {
 impl Record {
     fn note(&self, control: &Control, operation: Operation) {
         control.note(&operation.to_string());
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).operations.push(operation);
+        self.0.lock().operations.push(operation);
     }
 
     /// Allocates a write id. `small` selects one with a small value, for keys with many siblings.
     fn new_write(&self, small: bool) -> WriteId {
-        let mut book = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut book = self.0.lock();
         book.writes += 1;
         if value::is_small(book.writes) != small {
             book.writes += 1;
@@ -52,24 +53,24 @@ impl Record {
 
     /// The history so far.
     pub(crate) fn peek(&self) -> Vec<Operation> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).operations.clone()
+        self.0.lock().operations.clone()
     }
 
     /// Whether the last completed operation succeeded.
     pub(crate) fn last_is_done(&self) -> bool {
-        let book = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let book = self.0.lock();
         book.operations.last().is_some_and(Operation::is_done)
     }
 
     /// Whether the last operation that ended was refused for this reason.
     pub(crate) fn last_was_refused(&self, reason: &str) -> bool {
-        let book = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let book = self.0.lock();
         let outcome = book.operations.last().map(|last| &last.outcome);
         matches!(outcome, Some(Outcome::NotDone(why)) if why.contains(reason))
     }
 
     pub(crate) fn take(&self) -> Vec<Operation> {
-        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner).operations)
+        std::mem::take(&mut self.0.lock().operations)
     }
 }
 

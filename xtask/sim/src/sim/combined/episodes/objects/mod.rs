@@ -17,6 +17,7 @@ use crate::sim::{
 use bytes::Bytes;
 use check::{Evidence, FinalRow};
 use client::{Record, Worker, bucket, key_bytes, read_all, write_through};
+use parking_lot::Mutex;
 use rondel_core::{
     proto::{Msg, id::Position},
     ring::position_of,
@@ -27,7 +28,7 @@ use rondel_core::{
 use rondel_kv::{KvVnode, Object, view};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -154,7 +155,7 @@ impl ObjectEpisode {
             plan: &self.plan,
             operations: &self.record.peek(),
             owners: &owners,
-            watch: &self.watch.lock().unwrap_or_else(PoisonError::into_inner),
+            watch: &self.watch.lock(),
             out: &out,
             handed_over: &handed_over,
             rows: &rows,
@@ -200,7 +201,7 @@ impl ObjectEpisode {
                 let serving: BTreeSet<u32> = nodes.into_iter().collect();
                 let now = cluster.control().elapsed();
                 {
-                    let mut watch = watch.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut watch = watch.lock();
                     if watch.last().is_none_or(|(_, before)| *before != serving) {
                         watch.push((now, serving));
                     }

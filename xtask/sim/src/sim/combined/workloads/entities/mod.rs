@@ -15,7 +15,7 @@ use crate::sim::combined::{
     Episode,
     client::{Checked, retry},
     disturbances::Disturbance,
-    site::{CheckResult, Site, eventually, failed, lock, within},
+    site::{CheckResult, Site, eventually, failed, within},
 };
 use futures_util::future::{try_join, try_join_all};
 use history::JournalHistory;
@@ -73,7 +73,7 @@ impl Site {
         let is_over = Cell::new(false);
         let rally = Rally::new(self);
         let clients = (0..CLIENTS).map(async |_| {
-            let mut rng = lock(&self.run.entity_rng).fork();
+            let mut rng = self.run.entity_rng.lock().fork();
             while !is_over.get() {
                 self.journal(KEYS[rng.index(KEYS.len())]).step(&mut rng).await?.ok();
                 if rng.chance(0.02) {
@@ -97,11 +97,11 @@ impl Site {
         let harmed =
             Vec::from_iter(KEYS.into_iter().filter(|key| self.is_harmed(Journal::NAME, key.as_bytes())));
         self.run.control.note(&format!("a loss has harmed the entities {harmed:?}"));
-        history::check(&lock(&self.journals).0, &harmed)?;
+        history::check(&self.journals.lock().0, &harmed)?;
 
         if !harmed.is_empty() {
             self.delete_entities().await?;
-            lock(&self.journals).0.clear();
+            self.journals.lock().0.clear();
         }
         Ok(())
     }
@@ -178,7 +178,7 @@ impl JournalClient<'_> {
 
     /// Appends a new value. Several `attempts` share a request id, and are one operation.
     async fn append(&self, append: Append, is_slow: bool, attempts: usize) -> Checked {
-        let value = lock(&self.site.run.entity_rng).u64();
+        let value = self.site.run.entity_rng.lock().u64();
         let call = |journals: Entities<Journal>| {
             let append = Append { value, ..append.clone() };
             let call = if is_slow {
@@ -210,7 +210,7 @@ impl JournalClient<'_> {
         };
 
         Ok(response.and_then(|lines| {
-            lock(&self.site.journals).0.entry(self.key).or_default().observe(&lines);
+            self.site.journals.lock().0.entry(self.key).or_default().observe(&lines);
             let journal = Journal { lines };
             self.record(invoked, Request::Get, Ok(Outcome::Read(journal.head().map(version_of))))?;
             Ok(journal)
@@ -239,7 +239,7 @@ impl JournalClient<'_> {
         F: IntoFuture<Output = Result<T, EntityError>, IntoFuture: Send + 'static>,
     {
         let run = &self.site.run;
-        let Some(node) = self.site.entry_node(self.entry, &mut lock(&run.entity_rng)) else {
+        let Some(node) = self.site.entry_node(self.entry, &mut run.entity_rng.lock()) else {
             return Ok(Err(Failure::refused("no node serves")));
         };
 
@@ -273,7 +273,7 @@ impl JournalClient<'_> {
         let completed = self.site.run.control.elapsed();
         let operation = Operation { client: 0, invoked, completed, request, ttl: None, outcome };
 
-        lock(&self.site.journals).0.entry(self.key).or_default().operations.push(operation);
+        self.site.journals.lock().0.entry(self.key).or_default().operations.push(operation);
         response.map(drop)
     }
 }

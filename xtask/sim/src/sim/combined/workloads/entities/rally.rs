@@ -1,6 +1,6 @@
 //! Two entities that fill their outboxes with sends to each other, and answer each of them.
 
-use crate::sim::combined::site::{CheckResult, Site, eventually, failed, lock, within};
+use crate::sim::combined::site::{CheckResult, Site, eventually, failed, within};
 use futures_util::future::join_all;
 use rondel_core::{entity::Entity as _, prelude::*};
 use std::time::Duration;
@@ -45,14 +45,14 @@ pub(super) struct Rally([String; 2]);
 
 impl Rally {
     pub(super) fn new(site: &Site) -> Self {
-        let id = lock(&site.run.entity_rng).u64();
+        let id = site.run.entity_rng.lock().u64();
         Self(["east", "west"].map(|side| format!("{side}-{id:x}")))
     }
 
     /// Lets both serve at once. The states count the calls that have taken effect.
     pub(super) async fn serve(&self, site: &Site) {
         let serves = [[0, 1], [1, 0]].map(async |[from, to]| {
-            let Some(node) = site.entry_node(None, &mut lock(&site.run.entity_rng)) else { return };
+            let Some(node) = site.entry_node(None, &mut site.run.entity_rng.lock()) else { return };
             let call = node.cluster.entities::<Player>().serve(&self.0[from], self.0[to].clone());
             within(&site.run.control, super::PATIENCE, node.call(async { Ok(call.await?) })).await;
         });
