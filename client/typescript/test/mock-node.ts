@@ -66,7 +66,9 @@ export async function mock(test: TestContext, ...replies: Reply[]): Promise<Mock
     });
   });
   test.after(() => {
-    server.close().closeAllConnections();
+    // In Node.js 20.5, `close` returns nothing.
+    server.close();
+    server.closeAllConnections();
   });
 
   await once(server.listen(0, "127.0.0.1"), "listening");
