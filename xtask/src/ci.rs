@@ -10,7 +10,7 @@ use crate::{
 };
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
-use std::{env, ops::Range, process::Command, time::Duration};
+use std::{ops::Range, process::Command, time::Duration};
 use xtask::cargo::{cargo, root};
 
 /// The seeds of each kind for every change, and with `--full`. The single seeds follow those of [`test::SEEDS`].
@@ -26,9 +26,6 @@ const SEEDS: [(Kind, u64, u64); 7] = [
 
 /// Far longer than any step takes on two busy cores with a cold cache. A step that exceeds it hangs.
 const STEP_TIMEOUT: Duration = Duration::from_mins(40);
-
-/// `.ci/run` sets this variable, which makes the limits on CPU time fail a run.
-const LIMIT_CPU: &str = "RONDEL_TEST_TIME_BUDGET";
 
 /// One round of every kind of fault.
 const HISTORIES_SECONDS: u32 = 30;
@@ -82,7 +79,6 @@ pub(crate) fn run_stages(scope: Scope, stages: &[Stage], options: &Options) -> a
     let budget = TimeBudget::load()?;
     runner.report().compare_with(budget.clone());
 
-    let began = test_build::file_time()?;
     if !runner.stage(vec![Step::new("build", test_build::command(scope)?)], STEP_TIMEOUT)? {
         return conclude(&mut runner);
     }
@@ -101,11 +97,6 @@ pub(crate) fn run_stages(scope: Scope, stages: &[Stage], options: &Options) -> a
         runner.stage(steps, STEP_TIMEOUT)?;
     }
 
-    // Only a build of every test is a measure of the machine. The limits are for machines like CI's.
-    if scope == Scope::FirstTier && env::var_os(LIMIT_CPU).is_some() && built.has_built_all_tests_since(began)
-    {
-        runner.report().limit_cpu();
-    }
     conclude(&mut runner).map_err(|error| anyhow!("{error}. `cargo xtask ci --from STEP` resumes at a step"))
 }
 

@@ -11,7 +11,6 @@ use std::{
     path::{Path, PathBuf},
     process::Command,
     sync::atomic::{AtomicBool, Ordering},
-    time::SystemTime,
 };
 use xtask::cargo::{cargo, root};
 
@@ -78,11 +77,6 @@ pub(crate) fn command(scope: Scope) -> anyhow::Result<Command> {
     Ok(command)
 }
 
-/// Returns the present time as the file system records it.
-pub(crate) fn file_time() -> anyhow::Result<SystemTime> {
-    Ok(tempfile::tempfile()?.metadata()?.modified()?)
-}
-
 /// The libraries and executables that a cargo command has built.
 pub(crate) struct Artifacts(Vec<Artifact>);
 
@@ -126,13 +120,6 @@ impl Artifacts {
         Self(messages.lines().filter_map(|line| serde_json::from_str(line).ok()).collect())
     }
 
-    /// Whether no test executable was left from a build before `time`.
-    pub(crate) fn has_built_all_tests_since(&self, time: SystemTime) -> bool {
-        let is_new =
-            |path: &PathBuf| path.metadata().and_then(|file| file.modified()).is_ok_and(|at| at >= time);
-        self.0.iter().filter(|artifact| artifact.profile.test).flat_map(|test| &test.executable).all(is_new)
-    }
-
     /// The path of a binary target.
     pub(crate) fn program(&self, name: &str) -> anyhow::Result<&Path> {
         self.find(name, false)
@@ -141,13 +128,6 @@ impl Artifacts {
     /// The path of a test executable.
     pub(crate) fn test(&self, name: &str) -> anyhow::Result<&Path> {
         self.find(name, true)
-    }
-
-    /// The names and files of the libraries.
-    pub(crate) fn libraries(&self) -> impl Iterator<Item = (&str, &Path)> {
-        let files =
-            self.0.iter().filter_map(|built| Some((&*built.target.name, &**built.filenames.first()?)));
-        files.filter(|(_, file)| file.extension().is_some_and(|extension| extension == "rlib"))
     }
 
     /// The crates of this build that `other` does not use. A file's name has a hash of its features and dependencies.

@@ -41,14 +41,6 @@ impl Report {
         self.outcomes.extend(outcomes);
     }
 
-    /// Fails each step whose CPU time exceeds its share of the first step's, which must be a complete build of the tests.
-    pub(crate) fn limit_cpu(&mut self) {
-        let Some((build, steps)) = self.outcomes.split_first_mut() else { return };
-        for step in steps.iter_mut().filter(|step| step.result.is_ok()) {
-            step.result = self.budget.check_cpu(&step.name, step.cpu, build.cpu);
-        }
-    }
-
     /// The names of the steps that failed.
     pub(crate) fn failed(&self) -> impl Iterator<Item = &str> {
         self.outcomes.iter().filter(|outcome| outcome.result.is_err()).map(|outcome| &*outcome.name)

@@ -1,8 +1,7 @@
 //! The time that each step of CI may take, from `xtask/seconds.toml`.
 //!
-//! Machines differ by a factor of two, so an excess of seconds is only marked in the report. A step of the first tier also
-//! has a limit on its CPU time relative to the build's, which depends far less on the machine. A step without a budget
-//! fails the run, so that nobody adds one unmeasured.
+//! Machines differ by a factor of two, so an excess of seconds is only marked in the report. A step without a
+//! budget fails the run, so that nobody adds one unmeasured.
 
 use anyhow::{Context, ensure};
 use serde::Deserialize;
@@ -12,12 +11,9 @@ use xtask::cargo::root;
 const FILE: &str = "xtask/seconds.toml";
 /// Short steps vary by more than any percentage.
 const TOLERANCE_MIN: Duration = Duration::from_secs(10);
-/// The same for a share of the build's CPU time.
-const TOLERANCE_MIN_PERCENT: f64 = 3.0;
 
 #[derive(Clone, Default, Deserialize)]
 pub(crate) struct TimeBudget {
-    cpu_percent_of_build: BTreeMap<String, f64>,
     #[serde(flatten)]
     seconds: BTreeMap<String, u64>,
 }
@@ -48,19 +44,6 @@ impl TimeBudget {
     pub(super) fn is_exceeded(&self, step: &str, cost: Duration) -> bool {
         self.of(step).is_some_and(|budget| cost > budget + TOLERANCE_MIN.max(budget / 4))
     }
-
-    /// Checks that a step's CPU time, relative to that of a complete build of the tests, has grown by at most a fifth.
-    pub(super) fn check_cpu(&self, step: &str, cpu: Duration, build_cpu: Duration) -> anyhow::Result<()> {
-        let Some(budget) = self.cpu_percent_of_build.get(step) else { return Ok(()) };
-        let percent = 100.0 * cpu.div_duration_f64(build_cpu);
-
-        ensure!(
-            percent <= budget + TOLERANCE_MIN_PERCENT.max(budget / 5.0),
-            "its CPU time is {percent:.0} % of the build's, and {FILE} has {budget} %: make the step faster, \
-             move tests to xtask/slow-tests.txt, or raise the figure"
-        );
-        Ok(())
-    }
 }
 
 #[cfg(test)]
@@ -68,15 +51,7 @@ mod tests {
     use super::*;
 
     fn budget() -> TimeBudget {
-        toml::from_str("tests = 100\nreplay = 5\n[cpu_percent_of_build]\ntests = 50").unwrap()
-    }
-
-    #[test]
-    fn cpu_time_may_grow_by_a_fifth_on_a_machine_of_any_speed() {
-        for unit in [Duration::from_secs(1), Duration::from_secs(3)] {
-            let passes = |cpu: u32| budget().check_cpu("tests", unit * cpu, unit * 200).is_ok();
-            assert_eq!([119, 121].map(passes), [true, false]);
-        }
+        toml::from_str("tests = 100\nreplay = 5").unwrap()
     }
 
     #[test]

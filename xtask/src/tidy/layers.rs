@@ -1,4 +1,4 @@
-//! Checks invariant I9: the order of the modules in each of core's crates, and the size of every crate.
+//! Checks invariant I9: the order of the modules in each of core's crates, and the size of every crate and of the product.
 
 use super::{
     Finding,
@@ -11,6 +11,9 @@ use std::{
 
 /// The most lines of a crate, without its tests.
 const CRATE_LINES_MAX: usize = 45_000;
+
+/// The most lines of all crates outside `xtask`, without their tests. The time of a build follows it.
+const PRODUCT_LINES_MAX: usize = 325_000;
 
 /// The layers of a crate, lowest first. The modules of one layer may use each other.
 type Layers = &'static [&'static [&'static str]];
@@ -119,7 +122,7 @@ fn modules_below<'a>(roots: &[&str], words: &'a [Word]) -> Vec<&'a Word> {
     modules
 }
 
-/// Finds the crates that are too large.
+/// Finds the crates that are too large, and a product that is.
 pub(super) fn check_sizes(sources: &[Source]) -> Vec<Finding> {
     let mut lines: BTreeMap<&Path, usize> = BTreeMap::new();
     for source in sources {
@@ -127,6 +130,12 @@ pub(super) fn check_sizes(sources: &[Source]) -> Vec<Finding> {
             *lines.entry(folder).or_default() += source.lines_before_tests;
         }
     }
+
+    let of_product = lines.iter().filter(|(folder, _)| !folder.starts_with("xtask"));
+    let total: usize = of_product.map(|(_, lines)| lines).sum();
+    let text =
+        format!("I9: the product has {total} lines besides the tests, and {PRODUCT_LINES_MAX} are allowed");
+    let excess = (total > PRODUCT_LINES_MAX).then(|| Finding { path: "Cargo.toml".into(), line: 0, text });
 
     lines.retain(|_, lines| *lines > CRATE_LINES_MAX);
     let finding = |(folder, lines): (&Path, usize)| Finding {
@@ -136,7 +145,7 @@ pub(super) fn check_sizes(sources: &[Source]) -> Vec<Finding> {
             "I9: {lines} lines besides the tests, and {CRATE_LINES_MAX} are allowed: split the crate"
         ),
     };
-    lines.into_iter().map(finding).collect()
+    lines.into_iter().map(finding).chain(excess).collect()
 }
 
 #[cfg(test)]
@@ -175,5 +184,17 @@ mod tests {
         assert_eq!(findings(["kv/src/a.rs", "kv/src/b/c.rs"]), 1);
         assert_eq!(findings(["kv/src/a.rs", "kv/src/b/tests.rs"]), 0);
         assert_eq!(findings(["kv/src/a.rs", "kv/search/src/a.rs"]), 0);
+    }
+
+    #[test]
+    fn the_product_is_as_large_as_its_crates_without_the_tools() {
+        let tenth = "\n".repeat(PRODUCT_LINES_MAX / 10 + 1);
+        let findings = |parent: &str| {
+            let source =
+                |index| Source::parse(format!("{parent}/{index}/src/lib.rs").into(), &tenth).unwrap();
+            check_sizes(&(0..10).map(source).collect::<Vec<_>>()).len()
+        };
+
+        assert_eq!(["kv", "xtask"].map(findings), [1, 0]);
     }
 }

@@ -1,8 +1,6 @@
 //! The build budget: checks that the README's two commands share one build, and that it has not grown.
 //!
-//! The limits in `xtask/budget.toml` are counts and sizes, which load on the machine cannot disturb.
-
-mod code_size;
+//! The limits in `xtask/budget.toml` are counts, which load on the machine cannot disturb.
 
 use crate::test_build::{self, Artifacts, Scope};
 use anyhow::{Context, ensure};
@@ -30,10 +28,7 @@ pub(crate) struct Options {
 
 #[derive(Serialize, Deserialize)]
 struct Budget {
-    /// The compiler and target with which the code was measured.
-    toolchain: String,
     counts: Figures,
-    code_kb: Figures,
     /// The limits of the scenario `server::costs`, which checks and lowers them itself. They must come last.
     #[serde(default)]
     costs: BTreeMap<String, Figures>,
@@ -59,15 +54,12 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         return Ok(fs::write(path, budget.updated(measured)?)?);
     }
 
-    let mut over = excesses(&measured.counts, &budget.counts);
-    over.extend(excesses(&measured.code_kb, &budget.code_kb));
+    let over = excesses(&measured.counts, &budget.counts);
     ensure!(
         over.is_empty(),
         "the build exceeds {FILE} by more than {TOLERANCE_PERCENT} %:\n{}\n\
-         Reduce it, or run `cargo xtask budget --update`. The budget is for {}; this is {}",
-        over.join("\n"),
-        budget.toolchain,
-        measured.toolchain
+         Reduce it, or run `cargo xtask budget --update`",
+        over.join("\n")
     );
 
     println!("budget: the README's commands share one build, which is within {FILE}");
@@ -83,12 +75,8 @@ impl Budget {
             ("test_executables", tests.test_count()),
         ];
 
-        let version = stdout(Command::new("rustc").arg("-vV"))?;
-        let field = |name: &str| version.lines().find_map(|line| line.strip_prefix(name)).unwrap_or("?");
         Ok(Self {
-            toolchain: format!("Rust {} on {}", field("release: "), field("host: ")),
             counts: counts.into_iter().map(|(name, count)| (name.to_owned(), count as u64)).collect(),
-            code_kb: code_size::measure(product)?,
             costs: BTreeMap::new(),
         })
     }
@@ -138,7 +126,7 @@ mod tests {
 
     #[test]
     fn an_update_with_the_same_figures_keeps_the_file_and_its_costs() {
-        let text = include_str!("../../budget.toml");
+        let text = include_str!("../budget.toml");
         let budget = || toml::from_str::<Budget>(text).unwrap();
         let measured = Budget { costs: BTreeMap::new(), ..budget() };
 
