@@ -104,6 +104,8 @@ pub(crate) struct Runner {
     report: Report,
     /// The CPU time of the child processes that had ended when a stage last began or a step last ended.
     counted_cpu: Cell<Duration>,
+    /// The number of the next step and of all steps, once they are known.
+    position: Cell<Option<(usize, usize)>>,
 }
 
 impl Runner {
@@ -112,10 +114,25 @@ impl Runner {
         Self::with_logs_in(target_dir()?.join("logs"))
     }
 
-    fn with_logs_in(logs: PathBuf) -> anyhow::Result<Self> {
+    pub(crate) fn with_logs_in(logs: PathBuf) -> anyhow::Result<Self> {
         fs::create_dir_all(&logs).with_context(|| format!("cannot make {}", logs.display()))?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        Ok(Self { runtime, logs, report: Report::new(now()), counted_cpu: Cell::default() })
+        Ok(Self {
+            runtime,
+            logs,
+            report: Report::new(now()),
+            counted_cpu: Cell::default(),
+            position: Cell::default(),
+        })
+    }
+
+    /// Runs all stages, also after a failure, and numbers their steps.
+    pub(crate) fn run_all(&mut self, stages: Vec<Vec<Step>>, timeout: Duration) -> anyhow::Result<()> {
+        self.position.set(Some((1, stages.iter().map(Vec::len).sum())));
+        for steps in stages {
+            self.stage(steps, timeout)?;
+        }
+        Ok(())
     }
 
     /// Runs the steps of each lane in order, and kills a step that exceeds `timeout`. Returns whether all passed.
@@ -128,7 +145,7 @@ impl Runner {
         let (parallel, background) = others.into_iter().partition(|step| step.lane == StepLane::Parallel);
 
         self.take_cpu_time()?;
-        let console = RefCell::new(Console::default());
+        let console = RefCell::new(Console::new(now()));
         let (foreground, parallel, background) = self.runtime.block_on(async {
             let lanes = async {
                 tokio::join!(
@@ -142,7 +159,7 @@ impl Runner {
                 never = print_continuously(&console) => match never {},
             }
         });
-        console.borrow_mut().print_new_output();
+        console.borrow_mut().print_new_output(now());
         let outcomes: Vec<Outcome> = foreground?.into_iter().chain(parallel?).chain(background?).collect();
         let passed = outcomes.iter().all(|outcome| outcome.result.is_ok());
         self.report.extend(outcomes);
@@ -165,8 +182,9 @@ impl Runner {
             let log = self.logs.join(format!("{name}.log"));
             let file = File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
             command.stdout(file.try_clone()?).stderr(file);
-            console.borrow_mut().begin(&name, &show(&command), File::open(&log)?);
             let began = now();
+            let heading = format!("\n=== {}\n$ {}\n", self.next_title(&name), show(&command));
+            console.borrow_mut().begin(&name, heading, File::open(&log)?, began);
             let result = wait_within(command, timeout, &mut ends).await;
             let cpu = self.take_cpu_time()?;
             console.borrow_mut().end(&name);
@@ -183,6 +201,19 @@ impl Runner {
             outcomes.push(Outcome { name, took, cpu, cost, passed, log, result });
         }
         Ok(outcomes)
+    }
+
+    /// Counts a step as begun, and returns its name with its number and its usual duration.
+    fn next_title(&self, step: &str) -> String {
+        let mut title = step.to_owned();
+        if let Some((number, count)) = self.position.get() {
+            title += &format!(", step {number} of {count}");
+            self.position.set(Some((number + 1, count)));
+        }
+        if let Some(usual) = self.report.budget_of(step) {
+            title += &format!(", about {}", report::minutes(usual));
+        }
+        title
     }
 
     /// Returns the CPU time of the processes that were reaped since the last call. The lanes share a thread, so right
@@ -223,7 +254,7 @@ impl TestCount {
 async fn print_continuously(console: &RefCell<Console>) -> std::convert::Infallible {
     loop {
         tokio::time::sleep(PRINT_INTERVAL).await;
-        console.borrow_mut().print_new_output();
+        console.borrow_mut().print_new_output(now());
     }
 }
 

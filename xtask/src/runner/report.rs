@@ -37,6 +37,11 @@ impl Report {
         self.budget = budget;
     }
 
+    /// Returns how long the step usually takes.
+    pub(super) fn budget_of(&self, step: &str) -> Option<Duration> {
+        self.budget.of(step)
+    }
+
     pub(super) fn extend(&mut self, outcomes: Vec<Outcome>) {
         self.outcomes.extend(outcomes);
     }
@@ -90,7 +95,7 @@ pub(super) fn tests_passed(output: &str) -> usize {
     output.lines().filter_map(count).sum()
 }
 
-fn minutes(duration: Duration) -> String {
+pub(super) fn minutes(duration: Duration) -> String {
     format!("{}:{:02}", duration.as_secs() / 60, duration.as_secs() % 60)
 }
 
