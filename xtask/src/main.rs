@@ -12,6 +12,7 @@ mod dist;
 mod doc;
 mod fix;
 mod forward;
+mod git;
 mod histories;
 mod interface;
 mod mutants;
@@ -44,7 +45,7 @@ enum Task {
     Test(test::Options),
     /// Run CI's checks: `test`, then lints, the other process tests, the clients, the console and the manual
     Ci(ci::Options),
-    /// Run the long checks: seed sweeps, mutants, crash tests, clusters under load, `cargo deny`
+    /// Run the long checks in the background: seed sweeps, mutants, crash tests, clusters under load, `cargo deny`
     Soak(soak::Options),
     /// Format the code, and apply clippy's fixes
     Fix,

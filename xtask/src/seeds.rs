@@ -1,6 +1,6 @@
 //! Which seeds the simulator runs, and the fault schedules that are kept from failed seeds.
 //!
-//! CI runs a window that begins at the checked-in first seed. The soak runs the next window, and makes it CI's if it is
+//! CI runs a window that begins at the checked-in first seed. The soak runs the next window, which becomes CI's if it is
 //! clean. So CI is repeatable, and still moves on to seeds that it has not seen.
 
 use anyhow::Context;
@@ -14,7 +14,7 @@ use xtask::cargo::root;
 /// The file with CI's first seed.
 pub(crate) const FIRST_SEED: &str = "xtask/sim/first-seed";
 /// The folder of kept schedules, each named `KIND-SEED.txt`.
-pub(crate) const SCHEDULES: &str = "xtask/sim/schedules";
+const SCHEDULES: &str = "xtask/sim/schedules";
 
 /// What one seed simulates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,11 +74,6 @@ pub(crate) fn first() -> anyhow::Result<u64> {
     let text =
         fs::read_to_string(root()?.join(FIRST_SEED)).with_context(|| format!("cannot read {FIRST_SEED}"))?;
     text.trim().parse().with_context(|| format!("{FIRST_SEED} does not hold a number"))
-}
-
-pub(crate) fn set_first(seed: u64) -> anyhow::Result<()> {
-    fs::write(root()?.join(FIRST_SEED), format!("{seed}\n"))
-        .with_context(|| format!("cannot write {FIRST_SEED}"))
 }
 
 /// The name of each kept schedule, with the arguments with which `xtask-sim` replays it.

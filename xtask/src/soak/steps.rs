@@ -3,14 +3,14 @@
 use crate::{
     forward::{bench_command, own_command},
     runner::{Step, TestCount},
-    seeds::{Kind, SCHEDULES},
+    seeds::{self, Kind},
     test_build::{self, BENCH_PACKAGES},
 };
-use std::process::Command;
+use std::{path::PathBuf, process::Command};
 use xtask::cargo::{cargo, root, target_dir};
 
-/// Single seeds of one soak. A clean soak advances CI's first seed by as many.
-pub(super) const SINGLE_SEEDS: u64 = 1_000;
+/// Single seeds of one soak. After a clean soak, CI's first seed advances by as many.
+const SINGLE_SEEDS: u64 = 1_000;
 
 /// The sweeps, each as its kind, its number of seeds, and the seeds of one step. A step takes a few minutes.
 const SWEEPS: [(Kind, u64, u64); 7] = [
@@ -26,6 +26,8 @@ const SWEEPS: [(Kind, u64, u64); 7] = [
 /// The release from which a cluster is upgraded.
 const PREVIOUS_RELEASE: &str = "0e67a07";
 
+const MINIMUM_RUST: &str = env!("CARGO_PKG_RUST_VERSION");
+
 /// The tests in network namespaces that CI does not run, besides the rolling upgrade.
 const NETNS_TESTS: [&str; 7] =
     ["one-direction", "one-port", "stale-nat", "bulk-network", "loss", "small-mtu", "starvation"];
@@ -33,15 +35,50 @@ const NETNS_TESTS: [&str; 7] =
 /// Seeds of the simulated rolling upgrade of an application's schema.
 const SCHEMA_UPGRADE_SEEDS: &str = "200";
 
-/// Every step. The sweeps begin at `first_seed`.
-pub(super) fn all(first_seed: u64) -> anyhow::Result<Vec<Step>> {
+/// What the steps take from the run.
+#[derive(Default)]
+pub(super) struct StepSettings {
+    /// The folder for the fault schedules of failed seeds.
+    pub(super) schedules: PathBuf,
+    pub(super) is_online: bool,
+}
+
+/// Every step, in the order of a run.
+pub(super) fn all(settings: &StepSettings) -> anyhow::Result<Vec<Step>> {
+    let computing = computing_steps(settings)?.into_iter().map(Step::in_background);
+    Ok(computing.chain(cluster_steps()?).collect())
+}
+
+pub(super) fn names() -> anyhow::Result<Vec<String>> {
+    Ok(all(&StepSettings::default())?.iter().map(|step| step.name().to_owned()).collect())
+}
+
+/// The names of the steps that need more than the package registries on this machine.
+pub(super) fn needing_the_internet() -> Vec<&'static str> {
+    let probe = Command::new("rustup").args(["run", MINIMUM_RUST, "rustc", "--version"]).output();
+    let has_minimum_rust = probe.is_ok_and(|output| output.status.success());
+
+    let mut names = vec!["deny-advisories"];
+    names.extend((!has_minimum_rust).then_some("minimum-rust"));
+    names
+}
+
+/// The first seed of each sweep. It follows the seeds of the last clean soak, among which CI has its own.
+pub(super) fn first_seed() -> anyhow::Result<u64> {
+    Ok(seeds::first()? + SINGLE_SEEDS)
+}
+
+/// The steps whose results do not depend on real time, so that they can run at the lowest priority.
+fn computing_steps(settings: &StepSettings) -> anyhow::Result<Vec<Step>> {
     let mut bench_tests = cargo(["test", "--locked", "--no-fail-fast"])?;
     bench_tests.args(BENCH_PACKAGES.iter().flat_map(|package| ["--package", package]));
-    let mut schema_upgrades = tests(&["--test=scenarios", "upgrades::rolls::"])?;
+    let mut schema_upgrades = tests(&["--test=core_scenarios", "upgrades::rolls::"])?;
     schema_upgrades.env("ROLLS", SCHEMA_UPGRADE_SEEDS);
+    let starved_nodes = tests(&["--test=core_scenarios", "--", "--ignored", "--nocapture", "overload::"])?;
+
     let mut steps = vec![
-        Step::new("deny", cargo(["deny", "--locked", "check", "bans", "licenses", "sources"])?),
-        Step::new("deny-advisories", cargo(["deny", "--locked", "check", "advisories"])?),
+        Step::new("deny", deny(&["bans", "licenses", "sources"])?),
+        Step::new("deny-advisories", deny(&["advisories"])?),
         Step::new("bench-tests", bench_tests).expecting(TestCount::AtLeastOne),
         Step::new("models-clippy", models("clippy", &["--all-targets", "--", "--deny=warnings"])?),
         Step::new("models", models("test", &["--lib"])?).expecting(TestCount::AtLeastOne),
@@ -52,24 +89,24 @@ pub(super) fn all(first_seed: u64) -> anyhow::Result<Vec<Step>> {
         Step::new("schema-upgrades", schema_upgrades).expecting(TestCount::AtLeastOne),
         Step::new("ageing", tests(&["--test=scenarios", "--", "--ignored", "--nocapture", "age::years::"])?)
             .expecting(TestCount::Exactly(1)),
-        Step::new(
-            "starved-nodes",
-            tests(&["--test=scenarios", "--", "--ignored", "--nocapture", "overload::"])?,
-        )
-        .expecting(TestCount::Exactly(1)),
-        Step::new("minimum-rust", check_with_minimum_rust()?),
+        Step::new("starved-nodes", starved_nodes).expecting(TestCount::Exactly(1)),
+        Step::new("minimum-rust", check_with_minimum_rust(settings)?),
         Step::new("mutants", own_command("mutants")?),
     ];
+
+    let first_seed = first_seed()?;
     for (kind, seeds, per_step) in SWEEPS {
         for start in (0..seeds / per_step).map(|index| first_seed + index * per_step) {
             let mut sweep = optimized_sim(&kind.sweep(start..start + per_step))?;
-            sweep.arg(format!("--keep={SCHEDULES}"));
+            sweep.arg("--keep").arg(&settings.schedules);
             steps.push(Step::new(format!("seeds-{}-{start}", kind.name()), sweep));
         }
     }
-    for test in NETNS_TESTS {
-        steps.push(Step::new(format!("netns-{test}"), netns(&[test])?));
-    }
+    Ok(steps)
+}
+
+/// The steps with real clusters. Starved nodes would fail requests, so only their builds have a low priority.
+fn cluster_steps() -> anyhow::Result<Vec<Step>> {
     let mut upgrade = bench_command("upgrade")?;
     upgrade.args(["--from", PREVIOUS_RELEASE]);
     let mut transactions = bench_command("linearizability")?;
@@ -78,35 +115,41 @@ pub(super) fn all(first_seed: u64) -> anyhow::Result<Vec<Step>> {
     entities.arg("soak");
     let mut histories = own_command("histories")?;
     histories.arg("--seconds=1800");
+
+    let step = |name: &str, mut command: Command| {
+        command.env("RUSTC_WRAPPER", "nice");
+        Step::new(name, command)
+    };
+    let mut steps = Vec::new();
+    for test in NETNS_TESTS {
+        steps.push(step(&format!("netns-{test}"), netns(&[test])?));
+    }
     steps.extend([
-        Step::new("outside", own_command("outside")?),
-        Step::new("elastic", bench_command("elastic")?),
-        Step::new("upgrade", upgrade),
+        step("outside", own_command("outside")?),
+        step("elastic", bench_command("elastic")?),
+        step("upgrade", upgrade),
         // The step before has built the earlier release.
-        Step::new("upgrade-cut-link", netns(&["upgrade", "--from", PREVIOUS_RELEASE])?),
-        Step::new("linearizability", bench_command("linearizability")?),
-        Step::new("transactions", transactions),
-        Step::new("entities", entities),
-        Step::new("histories", histories),
-        Step::new("links", bench_command("links")?),
+        step("upgrade-cut-link", netns(&["upgrade", "--from", PREVIOUS_RELEASE])?),
+        step("linearizability", bench_command("linearizability")?),
+        step("transactions", transactions),
+        step("entities", entities),
+        step("histories", histories),
+        step("links", bench_command("links")?),
     ]);
     Ok(steps)
 }
 
-/// `cargo +VERSION check` for the workspace's `rust-version`. Unlike `cargo +VERSION`, `rustup run` never downloads a
-/// missing toolchain, and says that it is not installed.
-fn check_with_minimum_rust() -> anyhow::Result<Command> {
+/// `cargo check` with the workspace's `rust-version`. Unlike `cargo +VERSION`, `rustup run` downloads only on request.
+fn check_with_minimum_rust(settings: &StepSettings) -> anyhow::Result<Command> {
     let mut command = Command::new("rustup");
-    command.args([
-        "run",
-        env!("CARGO_PKG_RUST_VERSION"),
-        "cargo",
-        "check",
-        "--locked",
-        "--workspace",
-        "--all-targets",
-    ]);
-    command.current_dir(root()?);
+    command.arg("run").args(settings.is_online.then_some("--install")).arg(MINIMUM_RUST);
+    command.args(["cargo", "check", "--locked", "--workspace", "--all-targets"]).current_dir(root()?);
+    Ok(command)
+}
+
+fn deny(checks: &[&str]) -> anyhow::Result<Command> {
+    let mut command = Command::new(root()?.join("xtask/deny-check"));
+    command.args(checks);
     Ok(command)
 }
 
@@ -143,8 +186,8 @@ mod tests {
 
     #[test]
     fn steps_have_distinct_names_and_cover_every_seed() {
-        let steps = all(1_000).unwrap();
-        assert_eq!(steps.iter().map(Step::name).collect::<BTreeSet<_>>().len(), steps.len());
+        let names = names().unwrap();
+        assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), names.len());
         assert!(SWEEPS.iter().all(|(_, seeds, per_step)| seeds % per_step == 0));
     }
 }
