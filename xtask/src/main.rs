@@ -24,6 +24,7 @@ mod soak;
 mod test;
 mod test_build;
 mod tidy;
+mod workspace;
 
 use clap::{Parser, Subcommand};
 use forward::ForwardedArgs;

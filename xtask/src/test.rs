@@ -14,11 +14,22 @@ use xtask::cargo::{cargo, root, run as run_cargo};
 /// The integration test of `cli` that runs the binary as users do.
 pub(crate) const PROCESS_TESTS: &str = "acceptance";
 
-/// The test binary of the scripted simulations.
-pub(crate) const SCENARIOS: &str = "scenarios";
+/// The test binary of the scripted simulations that need only core.
+pub(crate) const CORE_SCENARIOS: &str = "core_scenarios";
 
-/// The test binary of the storage engine.
-pub(crate) const STORE_TESTS: &str = "rondel_store";
+/// A test binary that only computes, and has slow tests.
+pub(crate) struct SimulatedTests {
+    pub(crate) name: &'static str,
+    /// The end of its steps' names.
+    pub(crate) step: &'static str,
+    pub(crate) folder: &'static str,
+}
+
+pub(crate) const SIMULATED_TESTS: [SimulatedTests; 3] = [
+    SimulatedTests { name: "rondel_store", step: "store", folder: "core/store" },
+    SimulatedTests { name: CORE_SCENARIOS, step: "core", folder: "xtask/core-scenarios" },
+    SimulatedTests { name: "scenarios", step: "scenarios", folder: "xtask/scenarios" },
+];
 
 /// Process tests mostly wait, so more of them run at once than there are cores.
 const PROCESS_TEST_THREADS: usize = 4;
@@ -66,8 +77,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 pub(crate) fn steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
     let mut unit = test_build::cargo_test(Scope::FirstTier)?;
     unit.arg("--no-fail-fast").args(built.first_tier_tests_except(PROCESS_TESTS));
-    let slow = slow_tests::of(SCENARIOS).chain(slow_tests::of(STORE_TESTS));
-    unit.args(["--", "--exact"]).args(slow.flat_map(|name| ["--skip", name]));
+    unit.arg("--").args(slow_tests::skip_arguments());
     let mut doc = test_build::cargo_test(Scope::FirstTier)?;
     doc.args(["--no-fail-fast", "--doc"]);
     let mut processes = process_tests(built)?;

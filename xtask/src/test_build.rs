@@ -3,6 +3,7 @@
 //! Cargo unifies features over the selected packages, and compiles a dependency again for each set of features. The binary's
 //! feature `test-build` therefore enables all that the tests do, and [`budget`](crate::budget) checks that.
 
+use crate::workspace::PackageTarget;
 use anyhow::{Context, ensure};
 use serde::Deserialize;
 use std::{
@@ -53,15 +54,27 @@ pub(crate) fn cargo_test(scope: Scope) -> anyhow::Result<Command> {
     workspace_command("test", scope)
 }
 
+/// `cargo test` for some packages. It shares the test build if the binary's package is among them.
+pub(crate) fn cargo_test_of<'a>(packages: impl IntoIterator<Item = &'a str>) -> anyhow::Result<Command> {
+    let mut command = shared_command("test")?;
+    command.args(packages.into_iter().map(|package| format!("--package={package}")));
+    Ok(command)
+}
+
 /// `cargo build` for the packages of the test build. With an example among its targets, it has the tests' features.
 pub(crate) fn cargo_build() -> anyhow::Result<Command> {
     workspace_command("build", Scope::FirstTier)
 }
 
 fn workspace_command(subcommand: &str, scope: Scope) -> anyhow::Result<Command> {
-    let mut command = with_profile(cargo([subcommand, "--locked", "--workspace", FEATURE])?);
-    command.args(BENCH_PACKAGES.iter().flat_map(|package| ["--exclude", package]));
+    let mut command = shared_command(subcommand)?;
+    command.arg("--workspace").args(BENCH_PACKAGES.iter().flat_map(|package| ["--exclude", package]));
     command.args((scope == Scope::FirstTier).then_some("--exclude=xtask-released*"));
+    Ok(command)
+}
+
+fn shared_command(subcommand: &str) -> anyhow::Result<Command> {
+    let mut command = with_profile(cargo([subcommand, "--locked", FEATURE])?);
 
     // Cargo's fingerprints ignore the wrapper, so `cargo dev` shares this build.
     if env::var_os(WRAPPER).is_none() {
@@ -83,7 +96,7 @@ pub(crate) struct Artifacts(Vec<Artifact>);
 /// A part of cargo's `compiler-artifact` message.
 #[derive(Deserialize)]
 struct Artifact {
-    target: Target,
+    target: PackageTarget,
     profile: Profile,
     package_id: String,
     filenames: Vec<PathBuf>,
@@ -92,14 +105,10 @@ struct Artifact {
 
 impl Artifact {
     fn tests_a_program(&self) -> bool {
-        self.target.name == "processes" || self.package_id.contains("#xtask-released")
+        // The tests of the development tools need git and Linux's utilities, which the README does not ask for.
+        let tests_a_tool = self.target.flag() == "--bin=xtask";
+        tests_a_tool || self.target.name == "processes" || self.package_id.contains("#xtask-released")
     }
-}
-
-#[derive(Deserialize)]
-struct Target {
-    name: String,
-    kind: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -145,7 +154,7 @@ impl Artifacts {
         self.0.iter().filter(|built| built.profile.test).count()
     }
 
-    /// The flags with which `cargo test` selects the tests that need [`Scope::All`]: those of examples and released programs.
+    /// The flags with which `cargo test` selects the tests of examples, released programs and development tools.
     pub(crate) fn program_tests(&self) -> Vec<String> {
         self.test_flags(Artifact::tests_a_program)
     }
@@ -158,12 +167,7 @@ impl Artifacts {
     fn test_flags(&self, is_selected: impl Fn(&Artifact) -> bool) -> Vec<String> {
         let targets =
             self.0.iter().filter(|built| built.profile.test && is_selected(built)).map(|built| &built.target);
-        let flags = targets.filter_map(|Target { name, kind }| match kind.first()?.as_str() {
-            kind @ ("test" | "example" | "bench") => Some(format!("--{kind}={name}")),
-            "bin" => Some(format!("--bin={name}")),
-            _ => Some("--lib".to_owned()),
-        });
-        let mut flags: Vec<String> = flags.collect();
+        let mut flags: Vec<String> = targets.map(PackageTarget::flag).collect();
         flags.sort();
         flags.dedup();
         flags

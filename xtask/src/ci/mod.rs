@@ -1,11 +1,18 @@
 //! The checks of CI. Every change gets those of [`test`](mod@test), lints, the other process tests and the clients'
 //! checks. `--full` adds the checks that are slow and seldom fail.
 
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod cache_tests;
+mod changed;
+mod impact;
+
 use crate::{
     doc, forward, histories, outside,
     runner::{Runner, Step, TestCount, TimeBudget},
     seeds::{self, Kind},
-    slow_tests, test,
+    slow_tests::{self, SlowTier},
+    test,
     test_build::{self, Artifacts, Scope},
 };
 use anyhow::{Context, anyhow, ensure};
@@ -33,6 +40,9 @@ const HISTORIES_SECONDS: u32 = 30;
 /// Makes the steps of one stage from the executables of the test build.
 type Stage = fn(&Artifacts) -> anyhow::Result<Vec<Step>>;
 
+/// The stages for every change.
+const STAGES: [Stage; 4] = [test::steps, rust_steps, client_steps, network_steps];
+
 /// Which part to run.
 #[derive(Args, Default)]
 pub(crate) struct Options {
@@ -48,12 +58,19 @@ pub(crate) struct Options {
     /// Check only this package: format, tidy, clippy, docs and all of its tests
     #[arg(short, long, value_name = "NAME", conflicts_with_all = ["from", "full", "skip"])]
     package: Option<String>,
+    /// Run only the checks that the changes since this commit can affect, the quickest to build first. Default: HEAD
+    #[arg(long, value_name = "REV", num_args = 0..=1, default_missing_value = "HEAD")]
+    #[arg(conflicts_with_all = ["from", "full", "package"])]
+    changed: Option<String>,
 }
 
 /// Runs the checks.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
+    if let Some(base) = &options.changed {
+        return changed::run(base, &options.skip);
+    }
     let Some(package) = &options.package else {
-        let mut stages: Vec<Stage> = vec![test::steps, rust_steps, client_steps, network_steps];
+        let mut stages = Vec::from(STAGES);
         stages.extend(options.full.then_some(full_steps as Stage));
         return run_stages(Scope::All, &stages, options);
     };
@@ -92,10 +109,10 @@ pub(crate) fn run_stages(scope: Scope, stages: &[Stage], options: &Options) -> a
     if let Some(from) = options.from.as_deref().filter(|from| *from != "build") {
         skip_until(&mut stages, from)?;
     }
-    for mut steps in stages {
+    for steps in &mut stages {
         steps.retain(|step| !options.skip.iter().any(|name| name == step.name()));
-        runner.stage(steps, STEP_TIMEOUT)?;
     }
+    runner.run_all(stages, STEP_TIMEOUT)?;
 
     conclude(&mut runner).map_err(|error| anyhow!("{error}. `cargo xtask ci --from STEP` resumes at a step"))
 }
@@ -103,7 +120,8 @@ pub(crate) fn run_stages(scope: Scope, stages: &[Stage], options: &Options) -> a
 /// The remaining checks of the Rust code for every change.
 fn rust_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
     let mut processes = test::process_tests(built)?;
-    let others = test::MAIN_PROCESS_TESTS.into_iter().chain(slow_tests::of(test::PROCESS_TESTS));
+    let others =
+        test::MAIN_PROCESS_TESTS.into_iter().chain(slow_tests::of(SlowTier::Full, test::PROCESS_TESTS));
     processes.args(others.flat_map(|name| ["--skip", name]));
     let mut programs = test_build::cargo_test(Scope::All)?;
     programs.arg("--no-fail-fast").args(built.program_tests());
@@ -119,7 +137,7 @@ fn rust_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
 }
 
 /// The checks of everything that is not Rust. They mostly wait for their clusters, so two run at a time, and the
-/// seeds take the CPU time that is left.
+/// slow simulations and the seeds take the CPU time that is left.
 fn client_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
     let mut steps = vec![
         script("python", built, "client/python/check", &[])?,
@@ -128,6 +146,7 @@ fn client_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
         script("typescript", built, "client/typescript/check", &[])?.in_parallel(),
         script("console", built, "server/admin/console/check", &[])?.in_parallel(),
     ];
+    steps.extend(slow_steps("safety", built, SlowTier::Ci)?);
     for (name, arguments) in seeds::replays()? {
         steps.push(test::simulation(&format!("replay-{name}"), built, arguments)?);
     }
@@ -146,11 +165,11 @@ fn network_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
 /// The steps that `--full` adds.
 fn full_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
     let mut processes = test::process_tests(built)?;
-    processes.args(slow_tests::of(test::PROCESS_TESTS));
-    let process_count = TestCount::Exactly(slow_tests::of(test::PROCESS_TESTS).count());
+    let process_tests = slow_tests::of(SlowTier::Full, test::PROCESS_TESTS);
+    processes.args(&process_tests);
 
     let mut steps = vec![
-        Step::new("slow-processes", processes).expecting(process_count),
+        Step::new("slow-processes", processes).expecting(TestCount::Exactly(process_tests.len())),
         script("openapi", built, "xtask/openapi-check", &[])?,
         script("go-client", built, "xtask/openapi/check-go", &[])?,
         script("kubernetes", built, "xtask/kubernetes/check", &[])?,
@@ -158,22 +177,32 @@ fn full_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
         script("python-newest", built, "client/python/check", &["--newest"])?,
         script("typescript-runtimes", built, "client/typescript/check", &["--runtimes"])?,
         script("web", built, "xtask/web/check", &[])?,
-        slow_step("slow-store", built, test::STORE_TESTS, "core/store")?,
-        slow_step("slow-scenarios", built, test::SCENARIOS, "xtask/scenarios")?,
         Step::new("docs", doc::command(&["--workspace"])?).in_background(),
         Step::new("package", outside::packaging()?).in_background(),
     ];
+    steps.extend(slow_steps("slow", built, SlowTier::Full)?);
     for (kind, done, count) in SEEDS {
         steps.push(sweep("more-seeds", built, kind, done..count)?);
     }
     Ok(steps)
 }
 
-/// Runs the slow tests of a test binary in the folder of its package.
-fn slow_step(name: &str, built: &Artifacts, binary: &str, folder: &str) -> anyhow::Result<Step> {
-    let mut command = Command::new(built.test(binary)?);
-    command.arg("--exact").args(slow_tests::of(binary)).current_dir(root()?.join(folder));
-    Ok(Step::new(name, command).expecting(TestCount::Exactly(slow_tests::of(binary).count())))
+/// Returns a background step for the slow tests of each binary that only computes.
+fn slow_steps(prefix: &str, built: &Artifacts, tier: SlowTier) -> anyhow::Result<Vec<Step>> {
+    let mut steps = Vec::new();
+    for binary in &test::SIMULATED_TESTS {
+        let tests = slow_tests::of(tier, binary.name);
+        // Without a name, the binary would run all its tests.
+        if tests.is_empty() {
+            continue;
+        }
+
+        let mut command = Command::new(built.test(binary.name)?);
+        command.arg("--exact").args(&tests).current_dir(root()?.join(binary.folder));
+        let step = Step::new(format!("{prefix}-{}", binary.step), command);
+        steps.push(step.expecting(TestCount::Exactly(tests.len())).in_background());
+    }
+    Ok(steps)
 }
 
 /// Packages the test build, and runs the Debian package and the container image.
