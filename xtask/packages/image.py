@@ -1,7 +1,8 @@
 """Builds the unchanged Containerfile with buildah, and runs the image without a container engine.
 
-Both base images are replaced by a bootstrapped Debian, and `cargo` by a script that packs the binary. A
-container is a chroot in new namespaces, with the image's user, variables, command and health check.
+Both base images are replaced by a bootstrapped Debian, and `cargo` by a script that copies a release
+archive. A container is a chroot in new namespaces, with the image's user, variables, command and health
+check.
 """
 
 import json
@@ -32,11 +33,7 @@ from packages.hosts import (
 
 CONTAINERFILE = sandbox.REPOSITORY / "deploy/container/Containerfile"
 WORK = CACHE / "image"
-FAKE_CARGO = """#!/bin/sh -e
-install -D /prebuilt target/tree/usr/bin/rondel
-mkdir target/dist
-tar --create --gzip --file target/dist/rondel_0_any.tar.gz --directory target/tree usr
-"""
+FAKE_CARGO = "#!/bin/sh\ninstall -D /prebuilt.tar.gz target/dist/rondel_0_any.tar.gz\n"
 
 LOGIN = {"RONDEL_USER": "joiner", "RONDEL_PASSWORD_FILE": "/secrets/password", "RONDEL_CA": "/secrets/ca.crt"}
 CERTIFICATE = {"RONDEL_TLS_CERT": "/secrets/node.crt", "RONDEL_TLS_KEY": "/secrets/node.key"}
@@ -60,16 +57,16 @@ class Image(NamedTuple):
     config: dict[str, Any]
 
 
-def check(program: Path) -> bool:
+def check(archive: Path) -> bool:
     shutil.rmtree(WORK, ignore_errors=True)
     WORK.mkdir(parents=True)
     try:
-        return sandbox.run("image", partial(_run, _build(program)))
+        return sandbox.run("image", partial(_run, _build(archive)))
     finally:
         shutil.rmtree(WORK)
 
 
-def _build(program: Path) -> Image:
+def _build(archive: Path) -> Image:
     builder, base = re.findall(r"^FROM (\S+)", CONTAINERFILE.read_text(), re.MULTILINE)
     release = base.rpartition(":")[2].removesuffix("-slim")
     cargo = WORK / "cargo"
@@ -80,13 +77,11 @@ def _build(program: Path) -> Image:
     container = _buildah("from", "scratch")
     _buildah("add", container, bootstrap(release), "/")
     _buildah("config", "--env", "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin", container)
-    _buildah("commit", "--rm", container, base)
+    _buildah("commit", container, base)
 
-    container = _buildah("from", "scratch")
-    _buildah("add", container, bootstrap(release, "--include=binutils"), "/")
     _buildah("copy", container, cargo, "/usr/bin/cargo")
     _buildah("copy", container, "/bin/true", "/usr/bin/rustup")
-    _buildah("copy", container, program, "/prebuilt")
+    _buildah("copy", container, archive, "/prebuilt.tar.gz")
     _buildah("commit", "--rm", container, builder)
 
     options = ("--format=docker", "--isolation=chroot", "--pull=never", "--tag=rondel")

@@ -17,10 +17,11 @@ PROGRAMS = ("dpkg-deb", "ip", "mmdebstrap", "nsenter", "openssl", "readelf", "un
 def main() -> None:
     parser = argparse.ArgumentParser(prog="xtask/packages/check", description=__doc__)
     parser.add_argument("program", type=Path, help="the binary")
-    parser.add_argument("package", type=Path, help="its package, from `cargo xtask dist`")
+    parser.add_argument("package", type=Path, help="its package from `cargo xtask dist`, beside its archive")
     parser.add_argument("--only", action="append", choices=PARTS, help="run only this part")
     arguments = parser.parse_args()
     program = arguments.program.resolve()
+    package = arguments.package.resolve()
 
     if os.geteuid() != 0:
         sys.exit("error: this check needs root")
@@ -29,8 +30,8 @@ def main() -> None:
 
     parts = {
         "glibc": lambda: check_glibc(program),
-        "debian": lambda: debian.check(arguments.package.resolve()),
-        "image": lambda: image.check(program),
+        "debian": lambda: debian.check(package),
+        "image": lambda: image.check(package.with_suffix(".tar.gz")),
     }
     if failed := [name for name in arguments.only or PARTS if not parts[name]()]:
         sys.exit(f"error: failed: {', '.join(failed)}")
