@@ -60,7 +60,8 @@ export class UndiciConnection implements Connection {
 
     // undici waits for the global `setImmediate` before it reuses a socket, so under fake timers each serves once.
     if (isImmediateFaked()) {
-      this.#dispatcher.destroy(() => undefined);
+      // The old dispatcher closes its idle socket by itself. Destroying it would pass a real timer to the fake
+      // `clearTimeout`, and undici throws if that timer fires after its socket was garbage collected.
       this.#dispatcher = this.#newDispatcher();
       Object.assign(options, { reset: true });
     }

@@ -5,6 +5,8 @@ import { describe, it, type TestContext } from "node:test";
 import { connect, type Client } from "rondel";
 import { mock, results, type Reply } from "./mock-node.js";
 
+const RealTimeout = setTimeout(() => undefined).constructor;
+
 const succeed: Reply = (response, body) => {
   const { keys } = JSON.parse(body) as { keys?: string[] };
   const items = keys?.map((value) => ({ status: 200, vclock: "AA==", values: [{ value }] })) ?? [{ status: 204 }];
@@ -51,7 +53,10 @@ describe("fake timers", { timeout: 60_000 }, () => {
       await makeCalls(client);
 
       fakeTimers(test);
+      const cleared = test.mock.method(globalThis, "clearTimeout").mock;
       await makeCalls(client);
+      const leaked = cleared.calls.filter((call) => call.arguments[0] instanceof RealTimeout);
+      assert.equal(leaked.length, 0, "a fake `clearTimeout` leaves a real timer running");
 
       test.mock.reset();
       await makeCalls(client);
