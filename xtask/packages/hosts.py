@@ -23,7 +23,8 @@ def bootstrap(release: str, *options: str) -> Path:
         print(f"bootstrapping Debian {release}", flush=True)
         CACHE.mkdir(parents=True, exist_ok=True)
         partial = archive.with_suffix(".partial.tar")
-        run("mmdebstrap --variant=minbase", *options, release, partial)
+        # As in Debian's container images, dpkg does not sync each file that it installs.
+        run("mmdebstrap --variant=minbase --dpkgopt=force-unsafe-io", *options, release, partial)
         partial.rename(archive)
     return archive
 
