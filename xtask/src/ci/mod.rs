@@ -172,11 +172,12 @@ fn full_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
         Step::new("slow-processes", processes).expecting(TestCount::Exactly(process_tests.len())),
         script("openapi", built, "xtask/openapi-check", &[])?,
         script("go-client", built, "xtask/openapi/check-go", &[])?,
-        script("kubernetes", built, "xtask/kubernetes/check", &[])?,
-        Step::new("dist", dist_check(built)?),
         script("python-newest", built, "client/python/check", &["--newest"])?,
         script("typescript-runtimes", built, "client/typescript/check", &["--runtimes"])?,
         script("web", built, "xtask/web/check", &[])?,
+        // These two run in namespaces of their own, so they take no port from the steps above.
+        script("kubernetes", built, "xtask/kubernetes/check", &[])?.in_parallel(),
+        Step::new("dist", dist_check(built)?).in_parallel(),
         Step::new("docs", doc::command(&["--workspace"])?).in_background(),
         Step::new("package", outside::packaging()?).in_background(),
     ];
