@@ -97,6 +97,24 @@ tests:
         eval_time: 20m
         exp_samples: [{ labels: '{alertname="RondelMemberNotScraped"}', value: 1 }]
 
+  - name: applications on core export no rondel_serving, and a member without a target is down in one and runs in the other
+    interval: 15s
+    input_series:
+      - { series: 'up{job="rondel-down", instance="a"}', values: 1x80 }
+      - { series: 'up{job="rondel-down", instance="b"}', values: 1x80 }
+      - { series: 'rondel_core_members{job="rondel-down", instance="a"}', values: 3x80 }
+      - { series: 'rondel_core_peers_up{job="rondel-down", instance="a"}', values: 1x80 }
+      - { series: 'up{job="rondel-runs", instance="a"}', values: 1x80 }
+      - { series: 'up{job="rondel-runs", instance="b"}', values: 1x80 }
+      - { series: 'rondel_core_members{job="rondel-runs", instance="a"}', values: 3x80 }
+      - { series: 'rondel_core_peers_up{job="rondel-runs", instance="a"}', values: 2x80 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="RondelMemberMissing", job="rondel-down"}', value: 1 }
+          - { labels: '{alertname="RondelMemberNotScraped", job="rondel-runs"}', value: 1 }
+
   - name: no cluster has ever had a target
     interval: 15s
     input_series:

@@ -180,10 +180,12 @@ groups:
         expr: max by (job) (rondel_core_members) - count by (job) (up{job=~"rondel.*"}) > 0
 
       # The best-connected node reaches fewer members than there are targets that serve, plus members without a target.
+      # Applications on core export no rondel_serving, so there every target that answers counts as serving.
       - alert: RondelMemberMissing
         expr: |
           job:rondel_members_without_target and on (job) (
-            max by (job) (rondel_core_peers_up) + 1 < sum by (job) (rondel_serving) + job:rondel_members_without_target
+            max by (job) (rondel_core_peers_up) + 1
+              < (sum by (job) (rondel_serving) or sum by (job) (up{job=~"rondel.*"})) + job:rondel_members_without_target
           ) unless on (job) ALERTS{alertname=~"RondelNoNodeServes|RondelStateForked|RondelMajorityDown", alertstate="firing"}
         for: 2m
         labels: { severity: warning }
