@@ -144,7 +144,7 @@ export class Bucket<T = unknown> {
   async set(key: ByteString, value: T, options: WriteOptions & ContextOptions = {}): Promise<WriteResult> {
     checkOptions(options, [...WRITE_OPTIONS, "context"]);
 
-    const content = encodeContent(this.encode(value), options);
+    const content = this.encode(value, options);
     const deadline = this.#transport.deadline(options);
     const { context } = options;
     if (context !== undefined) {
@@ -243,7 +243,7 @@ export class Bucket<T = unknown> {
     checkArgument("the key", key, "a string or a Uint8Array");
     checkOptions(options, WRITE_OPTIONS);
 
-    const content = encodeContent(this.encode(value), options);
+    const content = this.encode(value, options);
     const deadline = this.#transport.deadline(options);
 
     return this.#inOrder([key], "write", deadline, async () => {
@@ -264,7 +264,7 @@ export class Bucket<T = unknown> {
     value: T,
     options: WriteOptions,
   ): Promise<WriteResult> {
-    const content = encodeContent(this.encode(value), options);
+    const content = this.encode(value, options);
     return this.#write(key, content, expected?.context, options, this.#transport.deadline(options));
   }
 
@@ -347,7 +347,7 @@ export class Bucket<T = unknown> {
 
     const writes = pairsOf(entries).map(([key, value]) => ({
       key,
-      content: encodeContent(this.encode(value), options),
+      content: this.encode(value, options),
     }));
     const distinctKeys = new Set(writes.map(({ key }) => identityOf(key)));
     if (distinctKeys.size < writes.length) throw new TypeError("setMany takes each key only once");
@@ -424,21 +424,28 @@ export class Bucket<T = unknown> {
   }
 
   /** @internal */
-  encode(value: T): unknown {
-    const { codec } = this.#options;
-    const encoded = codec ? codec.encode(value) : value;
-    if (codec ?? (typeof encoded === "object" && !(encoded instanceof Uint8Array)))
-      checkRoundTrip(value, encoded, this.#options);
-    return encoded;
+  encode(value: T, options: ContentOptions): WireContent {
+    const content = encodeContent(this.#applyCodec(value), options);
+    checkRoundTrip(value, content, this.#options);
+    return content;
   }
 
   /** @internal */
   encodeUpdate(key: ByteString, value: T, options: ContentOptions, stored: WireContent | undefined): WireContent {
-    const encoded = this.encode(value);
+    const encoded = this.#applyCodec(value);
     if (stored && encoded instanceof Uint8Array && !options.contentType && !this.#readsAsBytes(key, stored)) {
       throw new TypeError("an update that turns text or JSON into bytes needs a contentType");
     }
-    return encodeContent(stored ? keepUnknownFields(value, encoded, stored, this.#options) : encoded, options, stored);
+
+    const merged = stored ? keepUnknownFields(value, encoded, stored, this.#options) : encoded;
+    const content = encodeContent(merged, options, stored);
+    checkRoundTrip(value, content, this.#options);
+    return content;
+  }
+
+  #applyCodec(value: T): unknown {
+    const { codec } = this.#options;
+    return codec ? codec.encode(value) : value;
   }
 
   #queueOf(key: ByteString): string {

@@ -5,12 +5,12 @@ import type { BucketOptions } from "./bucket.js";
 import { decodeContent, encodeContent, type WireContent } from "./content.js";
 import { isRecord, warnOnce } from "./options.js";
 
-/** Throws if the bucket could not read the value. Programs may rely on a conversion, so that only warns. */
-export function checkRoundTrip<T>(value: T, encoded: unknown, options: BucketOptions<T>): void {
+/** Throws if the bucket could not read `content`. Programs may rely on a conversion, so that only warns. */
+export function checkRoundTrip<T>(value: T, content: WireContent, options: BucketOptions<T>): void {
   const { codec, raw = false } = options;
-  if (raw) return;
+  const isJsonObject = typeof value === "object" && !(value instanceof Uint8Array);
+  if (raw || (!codec && !isJsonObject)) return;
 
-  const content = encodeContent(encoded, {});
   let read;
   try {
     read = decodeContent(content, false, "", codec).value;
@@ -21,7 +21,7 @@ export function checkRoundTrip<T>(value: T, encoded: unknown, options: BucketOpt
   }
 
   const remedy = codec ? "the codec alters it" : "JSON lacks its type, so pass a codec such as dateCodec()";
-  if (firstDifference(value, read)) warnOnce(`a value will not read back as it was written: ${remedy}`);
+  if (isAltered(value, read)) warnOnce(`a value will not read back as it was written: ${remedy}`);
 }
 
 /** Keeps the stored fields that the codec does not know, such as those of a newer release of the program. */
@@ -39,13 +39,27 @@ export function keepUnknownFields<T>(
     const known = codec.encode(decodeContent(stored, false, "", codec).value);
     const merged = withUnknownFields(encoded, known, decodeContent(stored, false, "").value);
 
-    // A field under an older name would override its successor.
-    const read = decodeContent(encodeContent(merged, {}), false, "", codec).value;
-    return firstDifference(value, read) ? encoded : merged;
+    // A field under an older name would override its successor, or restore an item that was removed.
+    const readBack = (written: unknown): T => decodeContent(encodeContent(written, {}), false, "", codec).value;
+    const read = readBack(merged);
+    return isSame(value, read) || isSame(readBack(encoded), read) ? merged : encoded;
   } catch {
     // The stored value does not fit the codec, and the write replaces it whole.
     return encoded;
   }
+}
+
+function isAltered(given: unknown, read: unknown): boolean {
+  try {
+    return firstDifference(given, read) !== undefined;
+  } catch {
+    // A value that has cycles, or a getter that throws, can't be compared but can still be stored.
+    return false;
+  }
+}
+
+function isSame(one: unknown, other: unknown): boolean {
+  return !firstDifference(one, other) && !firstDifference(other, one);
 }
 
 /** Returns the path of a part of `given` that `read` lacks or alters. A missing field equals an undefined one. */

@@ -9,7 +9,7 @@ import { randomUUID } from "node:crypto";
 import { ADD_OPTIONS, encodeAdd, sumOf, type AddOptions } from "./add.js";
 import { Bucket, tokenOf, ttlOf, type Version } from "./bucket.js";
 import { toBuffer, toWire, wireToBytes, type ByteString, type WireBytes } from "./bytes.js";
-import { encodeContent, type ContentOptions, type WireContent } from "./content.js";
+import type { ContentOptions, WireContent } from "./content.js";
 import { Deadline, type CallOptions } from "./deadline.js";
 import type { HttpResponse } from "./endpoint.js";
 import { OutcomeUnknownError, RondelError, TransactionCancelledError } from "./errors.js";
@@ -96,12 +96,12 @@ export function encodeItem(item: TransactionItem): WireItem {
     op: item.op,
     ...locate(item.bucket, item.key),
     ...(item.expect !== undefined && encodeCondition(item.expect)),
-    ...(item.op === "put" && encodePut((item.bucket as Bucket).encode(item.value), item)),
+    ...(item.op === "put" && encodePut(item.bucket as Bucket, item.value, item)),
   };
 }
 
-function encodePut(value: unknown, options: ContentOptions): WireContent & { ttl?: number } {
-  return { ...encodeContent(value, options), ttl: ttlOf(options) };
+function encodePut(bucket: Bucket, value: unknown, options: ContentOptions): WireContent & { ttl?: number } {
+  return { ...bucket.encode(value, options), ttl: ttlOf(options) };
 }
 
 export function encodeCondition(expected: Condition | null): Pick<WireItem, "vclock" | "if"> {

@@ -3,6 +3,7 @@
 import "./json.js";
 import "./config.js";
 import "./retries.js";
+import "./round-trip.js";
 import "./transport.js";
 import "./nodes.js";
 import "./javascript.js";
