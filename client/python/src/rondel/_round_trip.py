@@ -1,4 +1,4 @@
-"""Finds what a write would lose: parts of its own value, or stored fields that a codec does not know."""
+"""Compares a written value with what a read returns, and keeps stored fields that a codec does not know."""
 
 import dataclasses
 import enum
@@ -9,25 +9,67 @@ from datetime import datetime
 from decimal import Decimal
 from typing import Any
 
+#: Stands for a field or item that a value lacks.
+ABSENT = object()
+
 
 def first_difference(given: Any, read: Any, path: str = "value") -> str | None:
     """Returns the path of a part of `given` that `read` lacks or alters.
 
-    A tuple may become a list, and a dict an object with these fields, since neither loses anything.
+    A tuple may become a list, and a dict an object with these fields, since neither loses anything. The
+    path has `[*]` for each index or key, so that it holds no data, and a warning with it appears only once.
     """
     if isinstance(given, list | tuple) and isinstance(read, list | tuple) and len(given) == len(read):
-        parts = [(f"[{index}]", *pair) for index, pair in enumerate(zip(given, read, strict=True))]
-    elif (fields := _fields(given)) is not None and (read_fields := _fields(read)) is not None:
+        parts = [("[*]", *pair) for pair in zip(given, read, strict=True)]
+    elif (fields := fields_of(given)) is not None and (read_fields := fields_of(read)) is not None:
         # A whole value may be of a subclass of the model. In a field, the class can select a case of a union.
         is_kin = isinstance(read, type(given)) or (path == "value" and isinstance(given, type(read)))
         if not is_kin and not isinstance(given, Mapping):
             return path
-        parts = [(f".{name}", field, read_fields.get(name, _ABSENT)) for name, field in fields.items()]
+        parts = [
+            (step_to(given, name), field, read_fields.get(name, ABSENT)) for name, field in fields.items()
+        ]
     else:
         return None if _is_equal(given, read) else path
 
     differences = (first_difference(part, read_part, path + step) for step, part, read_part in parts)
     return next(filter(None, differences), None)
+
+
+def is_same(one: Any, other: Any) -> bool:
+    """Whether neither value has a part that the other lacks or alters."""
+    return first_difference(one, other) is None and first_difference(other, one) is None
+
+
+def fields_of(value: Any) -> Mapping[Any, Any] | None:
+    """Returns the items of a mapping or the fields of an object, or `None` for any other value."""
+    if isinstance(value, Mapping):
+        return value
+    if hasattr(value, "model_dump"):
+        # A model may define its own iteration, or have a field called `keys`.
+        extra = getattr(value, "model_extra", None) or {}
+        declared = getattr(type(value), "model_fields", vars(value))
+        return {name: field for name, field in vars(value).items() if name in declared} | extra
+
+    if dataclasses.is_dataclass(value):
+        names = [field.name for field in dataclasses.fields(value) if field.init or field.compare]
+    else:
+        attributes = getattr(value, "__attrs_attrs__", ())
+        compared = [attribute.name for attribute in attributes if attribute.init or attribute.eq]
+        names = getattr(value, "__struct_fields__", compared)
+    if names:
+        return {name: getattr(value, name) for name in names if hasattr(value, name)}
+
+    compares_identity = not any("__eq__" in vars(base) for base in type(value).__mro__[:-1])
+    return (
+        getattr(value, "__dict__", None) if compares_identity and not isinstance(value, enum.Enum) else None
+    )
+
+
+def step_to(value: Any, name: Any) -> str:
+    """Returns the part of a path that leads from a value to its field or item."""
+    is_item = isinstance(value, Mapping) or name in (getattr(value, "model_extra", None) or ())
+    return "[*]" if is_item else f".{name}"
 
 
 def has_duplicate_names(text: str) -> bool:
@@ -67,9 +109,6 @@ def with_unknown_fields(new: Any, known: Any, stored: Any) -> Any:
     ]
 
 
-_ABSENT = object()
-
-
 def _unique_labels(items: list[Any]) -> dict[str, int]:
     """Returns the index of each label that only one item has."""
     labels = [_label(item) for item in items]
@@ -84,26 +123,6 @@ def _label(item: Any) -> str | None:
 
     names = ["id"] if "id" in item else [name for name, field in item.items() if isinstance(field, str)]
     return repr((names[0], item[names[0]])) if names else None
-
-
-def _fields(value: Any) -> Mapping[Any, Any] | None:
-    if isinstance(value, Mapping):
-        return value
-    if hasattr(value, "model_dump"):
-        return dict(value)
-
-    if dataclasses.is_dataclass(value):
-        names = [field.name for field in dataclasses.fields(value) if field.init or field.compare]
-    else:
-        attributes = getattr(value, "__attrs_attrs__", ())
-        names = getattr(value, "__struct_fields__", [attribute.name for attribute in attributes])
-    if names:
-        return {name: getattr(value, name) for name in names if hasattr(value, name)}
-
-    compares_identity = not any("__eq__" in vars(base) for base in type(value).__mro__[:-1])
-    return (
-        getattr(value, "__dict__", None) if compares_identity and not isinstance(value, enum.Enum) else None
-    )
 
 
 def _is_equal(given: Any, read: Any) -> bool:

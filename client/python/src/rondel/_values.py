@@ -11,11 +11,13 @@ from typing import Any, Generic, TypeAlias, TypedDict
 
 from ._codecs import Codec, ModelCodec, V
 from ._errors import DecodeError
-from ._round_trip import first_difference, has_duplicate_names, with_unknown_fields
+from ._losses import losses
+from ._round_trip import first_difference, has_duplicate_names, is_same, with_unknown_fields
 from ._wire import Key, ReturnedKey, dump_json, load_json, pack, unpack, unpack_bytes
 
 Term: TypeAlias = str | bytes | int
 
+_BINARY = (bytes, bytearray, memoryview)
 _CHARSET = re.compile(r';\s*charset\s*=\s*"?([^";\s]+)"?', re.IGNORECASE)
 #: The fields that an update copies. A read has others, which a put refuses.
 _KEPT = ("content_type", "charset", "content_encoding", "metadata", "indexes", "links", "expires_at_ms")
@@ -164,30 +166,20 @@ class Entry(Generic[V]):
 def encode(
     value: Any, attributes: Attributes, previous: Entry | None = None, codec: Codec[Any] | None = None
 ) -> dict[str, Any]:
-    """As `to_fields`, for a write. Raises `TypeError` if a read would not return the value."""
+    """As `to_fields`, for a write. Warns if a read would return another value.
+
+    Raises `TypeError` if the value does not fit the model, or a part of it would be dropped or masked.
+    """
     fields = to_fields(value, attributes, previous, codec)
-    if codec is None and isinstance(value, str | bytes | bytearray | memoryview):
+    if codec is None and isinstance(value, str):
+        return fields
+    # Bytes are meant to read as the content type that comes with them.
+    if codec is None and isinstance(value, _BINARY) and (previous is None or "content_type" in attributes):
         return fields
 
-    written = Entry("", fields, Context(""), codec)
-    try:
-        read = written.value
-    except DecodeError as error:
-        owner = "model" if isinstance(codec, ModelCodec) else "codec"
-        raise TypeError(f"the value does not fit the bucket's {owner}: {error.__cause__}") from None
-
-    if codec is None and read == value:
-        return fields
-    if lost := first_difference(value, read):
-        # A model's public form may omit, rename or mask a field.
-        if isinstance(codec, ModelCodec):
-            raise TypeError(f"{lost} would not read back: change the model, or pass a codec")
-        if codec is None and has_duplicate_names(written.raw.decode(fields.get("charset", "utf-8"))):
-            raise TypeError("two keys of a dict are the same text in JSON, so one would be lost")
-
-        # Programs may rely on the conversions of JSON or of their own codec.
-        cause = "the codec alters it" if codec else "the keys of a dict become text in JSON"
-        warnings.warn(f"a value will not read back as it was written: {cause}", RuntimeWarning, stacklevel=1)
+    if conversion := _check_round_trip(value, Entry("", fields, Context(""), codec)):
+        message = f"a value will not read back as it was written: {conversion}"
+        warnings.warn(message, RuntimeWarning, stacklevel=1)
     return fields
 
 
@@ -199,9 +191,9 @@ def to_fields(
         value = _encode_keeping_fields(value, previous, codec) if previous else codec.encode(value)
 
     fields = {name: kept for name, kept in previous._fields.items() if name in _KEPT} if previous else {}
-    is_binary = isinstance(value, bytes | bytearray | memoryview)
-    if is_binary and _is_decoded(fields):
-        # Under the previous type, the bytes would not read back.
+    is_binary = isinstance(value, _BINARY)
+    if is_binary and _is_decoded(fields) and not _is_valid(bytes(value), fields):
+        # Under the previous type, the bytes would be unreadable.
         fields.pop("content_type", None)
         fields.pop("charset", None)
 
@@ -248,6 +240,41 @@ def to_fields(
     return fields
 
 
+def _check_round_trip(value: Any, written: Entry) -> str | None:
+    """Returns why `written` reads as another value, if it does. Raises `TypeError` for a loss."""
+    codec = written._codec
+    has_model = isinstance(codec, ModelCodec)
+    try:
+        read = written.value
+    except DecodeError as error:
+        if has_model:
+            raise TypeError(f"the value does not fit the bucket's model: {error.__cause__}") from None
+        # The codec of a program that only writes may be unable to read.
+        return f"decoding it raises {type(error.__cause__).__name__}"
+
+    try:
+        altered = None if codec is None and read == value else first_difference(value, read)
+        if altered is None:
+            return None
+        lost = next(losses(value, read), None) if has_model else None
+    except Exception:
+        # A value that has cycles, or refuses to be compared, can still be stored.
+        return None
+
+    if lost:
+        raise TypeError(f"{lost} would not read back: change the model, or pass a codec")
+    if has_model:
+        return f"the model converts {altered}"
+    if codec is not None:
+        return "the codec alters it"
+    if isinstance(value, _BINARY):
+        return "the bytes keep the key's content type"
+
+    if has_duplicate_names(written.raw.decode(written._fields.get("charset", "utf-8"))):
+        raise TypeError("two keys of a dict are the same text in JSON, so one would be lost")
+    return "the keys of a dict become text in JSON"
+
+
 def _encode_keeping_fields(value: Any, previous: Entry, codec: Codec[Any]) -> Any:
     """Keeps the stored fields that the codec does not know, such as those of a newer program."""
     new = codec.encode(value)
@@ -256,15 +283,23 @@ def _encode_keeping_fields(value: Any, previous: Entry, codec: Codec[Any]) -> An
 
     try:
         # The entry's own value may have been modified, and a codec may modify its argument.
-        known = codec.encode(codec.decode(previous._parse()))
-        merged = with_unknown_fields(new, known, previous._parse())
-        # A field under an older name would override its successor.
-        if merged == new or first_difference(value, codec.decode(load_json(dump_json(merged).decode()))):
+        known = _as_stored(codec.encode(codec.decode(previous._parse())))
+        plain = _as_stored(new)
+        merged = with_unknown_fields(plain, known, previous._parse())
+        if merged == plain:
             return new
+
+        # A field under an older name would override its successor, or restore an item that was removed.
+        read = codec.decode(_as_stored(merged))
+        return merged if is_same(value, read) or is_same(codec.decode(_as_stored(new)), read) else new
     except Exception:
         # The stored value does not fit the codec, and the write replaces it whole.
         return new
-    return merged
+
+
+def _as_stored(encoded: Any) -> Any:
+    """Returns a copy with the types of JSON, in which all keys are text."""
+    return load_json(dump_json(encoded).decode())
 
 
 def identity(sibling: Entry) -> tuple[object, ...]:
@@ -339,6 +374,19 @@ def _is_decoded(fields: dict[str, Any]) -> bool:
     media_type, charset = _media_type(fields)
     is_text = _is_json(media_type) or media_type.lower().startswith("text/") or charset is not None
     return is_text and not _is_compressed(fields)
+
+
+def _is_valid(raw: bytes, fields: dict[str, Any]) -> bool:
+    """Whether the bytes are the JSON or text that these fields announce."""
+    media_type, charset = _media_type(fields)
+    try:
+        if _is_json(media_type):
+            json.loads(raw.decode(charset) if charset else raw)
+            return True
+        # Nearly any bytes decode as UTF-16, but its text has a byte order mark.
+        return charset is None or raw.decode(charset).encode(charset) == raw
+    except (ValueError, LookupError):
+        return False
 
 
 def _is_compressed(fields: dict[str, Any]) -> bool:
