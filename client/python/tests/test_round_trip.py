@@ -256,6 +256,7 @@ def test_a_value_that_its_model_converts_is_stored_with_a_warning(
         (DataclassNote([AT, Login(password_hash="x1")]), "value.note[*].password_hash"),
         (DataclassNote({7: Login(apiToken=pydantic.SecretStr("t"))}), "value.note[*].token"),
         (DataclassNote({1: "a", "1": "b"}), "value.note"),
+        (PydanticNote(note=pydantic.RootModel(pydantic.SecretStr("t"))), "value.note"),
         (Keyring(keys=[pydantic.SecretBytes(b"k")]), "value.keys[*]"),
         (Keyring(tokens={pydantic.SecretStr("a"), pydantic.SecretStr("b")}), "value.tokens[*]"),
         (AttrsSession("t"), "value._token"),

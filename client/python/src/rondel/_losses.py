@@ -17,6 +17,9 @@ def losses(given: Any, read: Any, path: str = "value", *, in_pydantic: bool = Fa
     if hasattr(given, "get_secret_value"):
         if _is_masked(given, read):
             yield path
+    elif getattr(given, "__pydantic_root_model__", False) and not isinstance(read, type(given)):
+        # In a field of type `Any`, a root model reads as its root.
+        yield from losses(given.root, read, path, in_pydantic=in_pydantic)
     elif isinstance(given, _SEQUENCES) and isinstance(read, _SEQUENCES) and len(given) == len(read):
         for item, read_item in zip(given, read, strict=True):
             yield from losses(item, read_item, f"{path}[*]", in_pydantic=in_pydantic)
