@@ -2,7 +2,7 @@
 
 use crate::harness::{Node, Running, free_addresses, start, with_fstab};
 use nix::sys::signal::Signal;
-use std::fs;
+use std::{fs, process::Command};
 
 #[test]
 fn a_founder_that_members_expect_refuses_to_found_again() {
@@ -34,6 +34,29 @@ fn no_node_is_created_below_a_file_system_that_is_not_mounted() {
     let Some(mut command) = with_fstab(&start(&disk.join("rondel"), &["--founders", "1"]), &fstab) else {
         return;
     };
-    Running::spawn(&mut command).ended().fails(1, &["/etc/fstab", "is not mounted"]);
+    Running::spawn(&mut command).ended().fails(1, &["/etc/fstab", "is not mounted", "mount the disk"]);
     assert!(!disk.join("rondel/identity").exists());
+}
+
+#[test]
+fn a_sandbox_does_not_hide_a_missing_disk_and_a_setting_overrides_the_check() {
+    let folder = tempfile::tempdir().unwrap();
+    let disk = folder.path().join("disk");
+    let fstab = folder.path().join("fstab");
+    fs::create_dir(&disk).unwrap();
+    fs::write(&fstab, format!("/dev/sdz1 {} xfs nofail 0 2\n", disk.display())).unwrap();
+
+    let in_sandbox = |flags: &[&str]| {
+        let node = start(&disk, flags);
+        let mut sandbox = Command::new("sh");
+        // This is what systemd does for `ReadWritePaths`.
+        sandbox.args(["-ec", r#"mount --rbind "$0" "$0"; exec "$@""#]).arg(&disk);
+        with_fstab(sandbox.arg(node.get_program()).args(node.get_args()), &fstab)
+    };
+
+    let Some(mut checked) = in_sandbox(&[]) else { return };
+    Running::spawn(&mut checked).ended().fails(1, &["is not mounted", "node.check_mounts"]);
+
+    let mut unchecked = in_sandbox(&["--set", "node.check_mounts=false"]).unwrap();
+    Node::from_command(&mut unchecked).serves();
 }

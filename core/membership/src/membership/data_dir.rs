@@ -135,8 +135,14 @@ impl DataDir {
     /// # Errors
     /// [`DataDirError`], whose message says what to do. Nothing has changed, except perhaps the boot number.
     pub fn open(env: &Env, path: &Path) -> Result<Self, DataDirError> {
+        refuse_if_unmounted(&*env.disk(), path)?;
+        Self::open_ignoring_mounts(env, path)
+    }
+
+    /// As [`open`](Self::open), but also creates a directory below a file system that is not mounted.
+    #[doc(hidden)]
+    pub fn open_ignoring_mounts(env: &Env, path: &Path) -> Result<Self, DataDirError> {
         let disk = env.disk();
-        refuse_if_unmounted(&*disk, path)?;
         disk.create_dir_all(path).map_err(|error| DataDirError::of_io(path, error))?;
         // Checked before locking, which would leave a lock file in a foreign directory, and again under the lock.
         refuse_if_foreign(&disk, path)?;
@@ -471,8 +477,7 @@ fn refuse_if_unmounted(disk: &dyn Disk, path: &Path) -> Result<(), DataDirError>
     }
     let Some(point) = disk.missing_mount(path) else { return Ok(()) };
 
-    let why = format!("it holds no node, and {}, which /etc/fstab lists, is not mounted", point.display());
-    Err(DataDirError::Io { path: path.to_owned(), source: io::Error::other(why) })
+    Err(DataDirError::Io { path: path.to_owned(), source: io::Error::other(error::UnmountedError { point }) })
 }
 
 /// Refuses a non-empty directory that has no identity file.

@@ -95,6 +95,7 @@ pub struct Builder {
     seeds: Vec<HostPort>,
     peers: Option<Arc<dyn PeerDirectory>>,
     rebalances: bool,
+    checks_mounts: bool,
     phase: watch::Sender<StartPhase>,
     pub(super) background: Vec<Background>,
     pub(in crate::node) contexts: Contexts,
@@ -185,6 +186,7 @@ impl Cluster {
             seeds: Vec::new(),
             peers: None,
             rebalances: false,
+            checks_mounts: true,
             phase: watch::Sender::default(),
             background: Vec::new(),
             contexts: Contexts::default(),
@@ -290,6 +292,14 @@ impl Builder {
         self
     }
 
+    /// Sets whether the node refuses to create its data directory below a file system that `/etc/fstab` lists and that is
+    /// not mounted. By default it refuses.
+    #[must_use]
+    pub fn check_mounts(mut self, is_enabled: bool) -> Self {
+        self.checks_mounts = is_enabled;
+        self
+    }
+
     /// Sets the recorder for the node's metrics. By default they are discarded.
     #[must_use]
     pub fn recorder(mut self, recorder: SharedRecorder) -> Self {
@@ -338,6 +348,7 @@ impl Builder {
             seeds,
             peers,
             rebalances,
+            checks_mounts,
             phase,
             background,
             contexts,
@@ -356,7 +367,7 @@ impl Builder {
         config.founding_properties.extend(new);
         config.founding_properties.extend(services.iter().filter_map(vnodes::listing));
         config.founding_properties.extend(founds_finalized.then(finalizing::marker));
-        let data = open_data_dir(&env, &config.data_dir).await?;
+        let data = open_data_dir(&env, &config.data_dir, checks_mounts).await?;
         let has_handlers = !background.is_empty() || services.iter().any(ErasedService::runs_application);
         if has_handlers && let Err(error) = env.open_call_journal(data.path().join(CALL_JOURNAL)).await {
             tracing::warn!(%error, "cannot record running callbacks, so a crash in one will not be named");
@@ -527,9 +538,10 @@ impl Builder {
     }
 }
 
-async fn open_data_dir(env: &Env, path: &Path) -> Result<Arc<DataDir>, StartError> {
+async fn open_data_dir(env: &Env, path: &Path, checks_mounts: bool) -> Result<Arc<DataDir>, StartError> {
+    let open = if checks_mounts { DataDir::open } else { DataDir::open_ignoring_mounts };
     let (inner, path) = (env.clone(), path.to_owned());
-    Ok(Arc::new(env.block(move || DataDir::open(&inner, &path)).await??))
+    Ok(Arc::new(env.block(move || open(&inner, &path)).await??))
 }
 
 fn hello_of(data: &DataDir, services: &[ErasedService], format_max: u32) -> Hello {

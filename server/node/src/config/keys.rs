@@ -63,6 +63,13 @@ pub const KEYS: &[Key] = &[
         about: "The data directory. It is created if it is missing, and belongs to one node permanently.",
     },
     Key {
+        name: "node.check_mounts",
+        kind: Kind::Choice(&["false", "true"]),
+        default: "true",
+        about: "Whether the node refuses to create its data directory below a file system that `/etc/fstab` lists and \
+            that is not mounted.",
+    },
+    Key {
         name: "node.zone",
         kind: Kind::Name,
         default: "default",

@@ -84,6 +84,7 @@ pub struct Config {
     /// The admin listeners at which a node without data looks for its cluster.
     pub(crate) peers: Vec<HostPort>,
     pub(crate) auto_rebalance: bool,
+    pub(crate) checks_mounts: bool,
     /// The name of a new cluster.
     pub(crate) cluster_name: String,
     /// The number of initial members of a new cluster.
@@ -291,6 +292,7 @@ impl Config {
         Ok(Self {
             name: text(&layers, "node.name").unwrap_or_else(host_name),
             dir: path(&layers, "node.dir"),
+            checks_mounts: text(&layers, "node.check_mounts").as_deref() == Some("true"),
             zone: text(&layers, "node.zone").unwrap_or_default(),
             capacity: number(&layers, "node.capacity"),
             lanes: number(&layers, "node.lanes"),

@@ -131,8 +131,21 @@ pub enum DataDirError {
     },
 }
 
+/// The source of a [`DataDirError::Io`] for a directory whose disk is absent. That enum is released, and can't grow.
+#[derive(Debug, thiserror::Error)]
+#[error("it holds no node, and {}, which /etc/fstab lists, is not mounted", .point.display())]
+pub(super) struct UnmountedError {
+    pub(super) point: PathBuf,
+}
+
+fn is_unmounted(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|cause| cause.is::<UnmountedError>())
+}
+
 fn io_advice(error: &io::Error) -> &'static str {
-    if is_shortage(error) {
+    if is_unmounted(error) {
+        "mount the disk, or remove its line if the disk is no longer used"
+    } else if is_shortage(error) {
         "raise the open file limit (`ulimit -n`, LimitNOFILE), or free disk space"
     } else {
         "check the disk and the system log"
@@ -160,6 +173,12 @@ impl DataDirError {
             Self::Io { source, .. } => is_shortage(source),
             _ => false,
         }
+    }
+
+    /// Whether the directory would be created below a file system that is not mounted.
+    #[doc(hidden)]
+    pub fn is_unmounted(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if is_unmounted(source))
     }
 
     /// Converts the error of a durable file in the directory `dir`.
