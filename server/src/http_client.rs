@@ -1,7 +1,13 @@
 //! The HTTP/1.1 client of webhooks, S3 replication, backups and the admin API. It uses no proxy, and follows no redirect.
 //!
-//! A connection has no task of its own. It makes progress while its caller awaits the response or reads the body, so a
-//! caller that gives up closes it.
+//! A connection in use has no task of its own. It makes progress while its caller awaits the response or reads the body,
+//! so a caller that gives up closes it.
+//!
+//! The pool is not hyper-util's. That one may open more connections than there are requests, goes on with an upload after
+//! an early response, and does not repeat a request that it has begun to write to a stale connection.
+
+mod connect;
+mod idle;
 
 use bytes::Bytes;
 use futures_util::{
@@ -13,8 +19,10 @@ use hyper::{
     Request, Response,
     body::{Body, Frame, Incoming},
     client::conn::http1,
+    header::{self, HeaderValue},
 };
 use hyper_util::rt::TokioIo;
+use idle::IdleConnection;
 use parking_lot::Mutex;
 use rondel_core::env::{Env, tls_crypto};
 use rondel_pki::{PemFile, PkiError};
@@ -23,19 +31,20 @@ use std::{
     error::Error,
     io,
     pin::Pin,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll},
     time::{Duration, Instant},
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
     sync::Notify,
 };
 use tokio_rustls::TlsConnector;
 
-/// The timeout for a TCP connection and its TLS handshake together.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const USER_AGENT: &str = concat!("rondel/", env!("CARGO_PKG_VERSION"));
 /// A firewall may have silently dropped a connection that has been idle for longer.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
@@ -45,8 +54,8 @@ type BoxError = Box<dyn Error + Send + Sync>;
 pub struct HttpPool {
     host: ServerName<'static>,
     port: u16,
-    /// The unused connections, each with the time until which it may be reused.
-    idle: Mutex<Vec<(HttpConnection, Instant)>>,
+    /// The unused connections, the latest last. Each request removes one, so the peak of requests bounds their number.
+    idle: Mutex<Vec<IdleConnection>>,
 }
 
 // The released API is unwind safe, which the locks of `parking_lot` are not.
@@ -69,7 +78,7 @@ pub struct ResponseBody {
 #[derive(Debug, thiserror::Error)]
 #[expect(clippy::exhaustive_enums, reason = "each caller words every cause")]
 pub enum HttpError {
-    /// No TCP connection could be made.
+    /// The name has no address, no address accepts a connection, or connecting has timed out.
     #[error(transparent)]
     Connect(io::Error),
     /// The TLS handshake has failed.
@@ -106,21 +115,25 @@ impl HttpPool {
     }
 
     /// Sends a request, possibly twice, each time with a new stream from `body`. A new connection uses `tls`, if given.
+    /// The request gets a `User-Agent` unless it has one.
     ///
     /// # Errors
-    /// [`HttpError::Stalled`] once the server has neither taken a chunk nor responded for `stall_timeout`.
+    /// [`HttpError::Stalled`] once the server has neither taken a chunk nor responded for `stall_timeout`, or
+    /// [`HttpError::Connect`] if there is no connection by then.
     pub async fn send<S, E>(
         &self,
         env: &Env,
         tls: Option<&TlsConnector>,
         stall_timeout: Duration,
-        head: Request<()>,
+        mut head: Request<()>,
         body: &(dyn Fn() -> S + Sync),
     ) -> Result<Response<ResponseBody>, HttpError>
     where
         S: Stream<Item = Result<Bytes, E>> + Send + 'static,
         E: Into<BoxError> + 'static,
     {
+        head.headers_mut().entry(header::USER_AGENT).or_insert(HeaderValue::from_static(USER_AGENT));
+
         let progress = Arc::new(Notify::new());
         let request = || {
             let progress = Arc::clone(&progress);
@@ -128,6 +141,7 @@ impl HttpPool {
             head.clone().map(|()| StreamBody::new(frames))
         };
 
+        let is_connecting = AtomicBool::new(false);
         let exchange = async {
             // The server may close an idle connection at any moment, so only a failure on a new one counts.
             if let Some(connection) = self.take_idle(env.now())
@@ -136,8 +150,10 @@ impl HttpPool {
                 return Ok(response);
             }
 
-            let connected = env.timeout(CONNECT_TIMEOUT, self.connect(tls)).await;
-            let connection = connected.map_err(|_| HttpError::Connect(io::ErrorKind::TimedOut.into()))??;
+            is_connecting.store(true, Ordering::Relaxed);
+            let connection = connect::connect(env, &self.host, self.port, tls, stall_timeout).await?;
+            is_connecting.store(false, Ordering::Relaxed);
+
             Ok(connection.send(request()).await?)
         };
         let stalled = async { while env.timeout(stall_timeout, progress.notified()).await.is_ok() {} };
@@ -145,29 +161,31 @@ impl HttpPool {
         tokio::select! {
             biased;
             response = exchange => response,
-            () = stalled => Err(HttpError::Stalled(stall_timeout)),
+            () = stalled => match is_connecting.load(Ordering::Relaxed) {
+                true => Err(HttpError::Connect(io::ErrorKind::TimedOut.into())),
+                false => Err(HttpError::Stalled(stall_timeout)),
+            },
         }
     }
 
-    /// Keeps the connection of a body that has been read to its end.
+    /// Keeps the connection of a body that has been read to its end, for 30 seconds or until the server closes it.
     pub fn recycle(&self, env: &Env, body: ResponseBody) {
-        self.idle.lock().push((body.connection, env.now() + IDLE_MAX));
-    }
+        // After an early response, the connection would go on sending the request's body.
+        if !body.connection.sender.is_ready() {
+            return;
+        }
 
-    async fn connect(&self, tls: Option<&TlsConnector>) -> Result<HttpConnection, HttpError> {
-        let host = self.host.to_str();
-        let stream = TcpStream::connect((&*host, self.port)).await.map_err(HttpError::Connect)?;
-        stream.set_nodelay(true).map_err(HttpError::Connect)?;
-
-        let Some(tls) = tls else { return Ok(HttpConnection::over(stream).await?) };
-        let stream = tls.connect(self.host.clone(), stream).await.map_err(HttpError::Tls)?;
-        Ok(HttpConnection::over(stream).await?)
+        let idle = IdleConnection::new(env, body.connection, env.now() + IDLE_MAX);
+        self.idle.lock().push(idle);
     }
 
     fn take_idle(&self, now: Instant) -> Option<HttpConnection> {
-        let mut idle = self.idle.lock();
-        idle.retain(|(connection, until)| now < *until && !connection.sender.is_closed());
-        idle.pop().map(|(connection, _)| connection)
+        loop {
+            let idle = self.idle.lock().pop()?;
+            if let Some(connection) = idle.take(now) {
+                return Some(connection);
+            }
+        }
     }
 }
 
@@ -243,61 +261,4 @@ pub fn tls_connector(pem: Option<&[u8]>) -> Result<TlsConnector, TrustError> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use futures_util::stream;
-    use tokio::{
-        io::{AsyncReadExt as _, AsyncWriteExt as _},
-        net::TcpListener,
-    };
-
-    const PATIENCE: Duration = Duration::from_secs(120);
-
-    async fn server() -> (TcpListener, HttpPool) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let pool = HttpPool::new("127.0.0.1".try_into().unwrap(), listener.local_addr().unwrap().port());
-        (listener, pool)
-    }
-
-    async fn get(pool: &HttpPool, stall_timeout: Duration) -> Result<Bytes, HttpError> {
-        let env = Env::production();
-        let no_body = stream::empty::<io::Result<Bytes>>;
-        let mut body = pool.send(&env, None, stall_timeout, Request::default(), &no_body).await?.into_body();
-        let text = (&mut body).collect().await?.to_bytes();
-        pool.recycle(&env, body);
-        Ok(text)
-    }
-
-    async fn respond(stream: &mut TcpStream, text: char) {
-        let mut request = Vec::new();
-        while !request.ends_with(b"\r\n\r\n") {
-            request.push(stream.read_u8().await.unwrap());
-        }
-        let response = format!("HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{text}");
-        stream.write_all(response.as_bytes()).await.unwrap();
-    }
-
-    #[tokio::test]
-    async fn a_connection_is_reused_until_the_server_closes_it() {
-        let (listener, pool) = server().await;
-        let serve = async {
-            let (mut first, _) = listener.accept().await.unwrap();
-            respond(&mut first, 'a').await;
-            respond(&mut first, 'b').await;
-            drop(first);
-            respond(&mut listener.accept().await.unwrap().0, 'c').await;
-        };
-        let ask = async {
-            for expected in ["a", "b", "c"] {
-                assert_eq!(get(&pool, PATIENCE).await.unwrap(), expected);
-            }
-        };
-        tokio::join!(serve, ask);
-    }
-
-    #[tokio::test]
-    async fn a_silent_server_ends_the_request() {
-        let (_listener, pool) = server().await;
-        assert!(matches!(get(&pool, Duration::from_millis(50)).await, Err(HttpError::Stalled(_))));
-    }
-}
+mod tests;

@@ -154,7 +154,6 @@ impl Webhook {
             .header(header::HOST, &self.config.url.authority)
             .header(header::CONTENT_TYPE, "application/json")
             .header(header::CONTENT_LENGTH, body.len())
-            .header(header::USER_AGENT, concat!("rondel/", env!("CARGO_PKG_VERSION")))
             .header("webhook-id", id)
             .header("webhook-timestamp", timestamp_s)
             .header("webhook-signature", self.keys.get().sign(id, timestamp_s, &body))

@@ -2,6 +2,7 @@
 //! place of file locks.
 
 mod client;
+mod framing;
 mod lease;
 mod reader;
 mod transport;
@@ -11,7 +12,9 @@ pub(crate) use lease::Lease;
 pub(crate) use reader::ObjectReader;
 
 use rondel_client::RateLimitWaiter;
-use std::{fmt, path::PathBuf};
+use std::{fmt, panic::RefUnwindSafe, path::PathBuf, sync::Arc};
+
+type RetryReporter = Arc<dyn Fn(&str) + Send + Sync + RefUnwindSafe>;
 
 /// The server and the credentials for `s3://` URLs. There is no default server, and no other source of credentials.
 #[derive(Clone)]
@@ -31,6 +34,8 @@ pub struct S3Config {
     pub ca_bundle: Option<PathBuf>,
     /// Waits while the server answers `SlowDown`. Without it, that counts as an outage.
     pub rate_limit_waiter: Option<RateLimitWaiter>,
+    /// Gets a message before each retry of a failed request. The message has the cause, and no secret.
+    pub on_retry: Option<RetryReporter>,
 }
 
 impl S3Config {
@@ -46,6 +51,7 @@ impl S3Config {
             session_token: None,
             ca_bundle: None,
             rate_limit_waiter: None,
+            on_retry: None,
         }
     }
 }

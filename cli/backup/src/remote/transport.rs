@@ -3,7 +3,10 @@
 //! A request's URL carries its signature and the session token, so no error may contain one: every foreign text passes
 //! through [`Transport::redact`].
 
-use super::S3Config;
+use super::{
+    RetryReporter, S3Config,
+    framing::{self, Content},
+};
 use crate::runtime;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
@@ -14,7 +17,7 @@ use md5::{Digest as _, Md5};
 use rondel_client::{Backoff, RateLimitWaiter};
 use rondel_env::Env;
 use rondel_server::{
-    http_client::{self, HttpError, HttpPool, TrustError},
+    http_client::{self, HttpError, HttpPool, ResponseBody, TrustError},
     s3_error,
 };
 use rustls::pki_types::ServerName;
@@ -54,6 +57,7 @@ pub(super) struct Transport {
     server: Arc<Server>,
     secrets: Vec<String>,
     waiter: Option<RateLimitWaiter>,
+    on_retry: Option<RetryReporter>,
 }
 
 struct Server {
@@ -66,7 +70,14 @@ struct Server {
 #[derive(Debug, thiserror::Error)]
 enum AttemptError {
     #[error(transparent)]
-    Http(#[from] HttpError),
+    Http(HttpError),
+    #[error("the connection has ended before the response was complete")]
+    CutOff,
+    #[error(
+        "the response may be cut off: it has no Content-Length, and its connection has broken, or has ended without TLS's \
+         close_notify"
+    )]
+    Unconfirmed,
     #[error("the request is invalid: {0}")]
     Request(#[from] hyper::http::Error),
     #[error("the response exceeds {} MiB", BODY_BYTES_MAX >> 20)]
@@ -75,6 +86,16 @@ enum AttemptError {
     TooSlow,
     #[error(transparent)]
     Runtime(#[from] io::Error),
+}
+
+impl From<HttpError> for AttemptError {
+    fn from(error: HttpError) -> Self {
+        let HttpError::Exchange(exchange) = &error else { return Self::Http(error) };
+        let cause = exchange.source().and_then(|cause| cause.downcast_ref::<io::Error>());
+        // The text of rustls for this is mostly a link to its manual.
+        let is_cut_off = cause.is_some_and(|cause| cause.kind() == io::ErrorKind::UnexpectedEof);
+        if is_cut_off { Self::CutOff } else { Self::Http(error) }
+    }
 }
 
 /// A complete response.
@@ -127,7 +148,12 @@ impl Transport {
 
         let secrets = [config.secret_access_key.clone()].into_iter().chain(config.session_token.clone());
         let secrets = secrets.filter(|secret| !secret.is_empty()).collect();
-        Ok(Self { server, secrets, waiter: config.rate_limit_waiter.clone() })
+        Ok(Self {
+            server,
+            secrets,
+            waiter: config.rate_limit_waiter.clone(),
+            on_retry: config.on_retry.clone(),
+        })
     }
 
     /// Sends a request until the response is not a transient failure. The request must be idempotent.
@@ -179,6 +205,10 @@ impl Transport {
             if attempts >= limit {
                 return Err(error);
             }
+
+            if let Some(report) = &self.on_retry {
+                report(&format!("{error}; trying again (attempt {} of {limit})", attempts + 1));
+            }
             runtime::block_for(BACKOFF.pause_after(attempts));
         }
     }
@@ -199,7 +229,8 @@ impl Transport {
         let mut request = Request::builder()
             .method(method.to_str())
             .uri(url.path_and_query().map_or("/", |path| path.as_str()))
-            .header(header::HOST, url.authority().map_or("", |authority| authority.as_str()));
+            .header(header::HOST, url.authority().map_or("", |authority| authority.as_str()))
+            .header(header::ACCEPT, "*/*");
         if let Some((name, value)) = header {
             request = request.header(name, value);
         }
@@ -245,22 +276,40 @@ impl Server {
             let chunks: Vec<_> = body.chunks(CHUNK_BYTES).map(|chunk| body.slice_ref(chunk)).collect();
             stream::iter(chunks.into_iter().map(Ok::<_, Infallible>))
         };
+        let content = Content::of(&head);
         let response = self.pool.send(env, self.tls.as_ref(), SILENCE_MAX, head, &chunks).await?;
         self.has_answered.store(true, Ordering::Relaxed);
 
         let (parts, mut incoming) = response.into_parts();
-        let mut body = Vec::new();
-        loop {
-            let frame = env.timeout(SILENCE_MAX, incoming.frame()).await;
-            let Some(frame) = frame.map_err(|_| HttpError::Stalled(SILENCE_MAX))? else { break };
-            body.extend_from_slice(&frame.map_err(HttpError::from)?.into_data().unwrap_or_default());
-            if body.len() > BODY_BYTES_MAX {
-                return Err(AttemptError::TooLarge);
-            }
+        let mut reply = Reply { status: parts.status.as_u16(), headers: parts.headers, body: Vec::new() };
+        let read = read_body(env, &mut incoming, &mut reply.body).await;
+        if !framing::is_close_delimited(&reply) {
+            read?;
+            self.pool.recycle(env, incoming);
+            return Ok(reply);
         }
 
-        self.pool.recycle(env, incoming);
-        Ok(Reply { status: parts.status.as_u16(), headers: parts.headers, body })
+        let has_closed_cleanly = match read {
+            Ok(()) => true,
+            Err(AttemptError::CutOff | AttemptError::Http(HttpError::Exchange(_))) => false,
+            Err(error) => return Err(error),
+        };
+        if framing::is_complete(&reply, content, has_closed_cleanly) {
+            return Ok(reply);
+        }
+        Err(if has_closed_cleanly { AttemptError::CutOff } else { AttemptError::Unconfirmed })
+    }
+}
+
+/// Appends a response's body to `body`, which keeps what has arrived before an error.
+async fn read_body(env: &Env, incoming: &mut ResponseBody, body: &mut Vec<u8>) -> Result<(), AttemptError> {
+    loop {
+        let frame = env.timeout(SILENCE_MAX, incoming.frame()).await;
+        let Some(frame) = frame.map_err(|_| HttpError::Stalled(SILENCE_MAX))? else { return Ok(()) };
+        body.extend_from_slice(&frame.map_err(HttpError::from)?.into_data().unwrap_or_default());
+        if body.len() > BODY_BYTES_MAX {
+            return Err(AttemptError::TooLarge);
+        }
     }
 }
 
@@ -296,60 +345,4 @@ fn usable_certificates(pem: &str) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn reply(status: u16, message: &str) -> Reply {
-        let body = format!("<Error><Code>Denied</Code><Message>{message}</Message><Url>u</Url></Error>");
-        Reply { status, headers: HeaderMap::new(), body: body.into_bytes() }
-    }
-
-    #[test]
-    fn the_other_blocks_of_a_bundle_are_left_out() {
-        let authority = "-----BEGIN CERTIFICATE-----\n\
-            MIIBMDCB46ADAgECAhRb/R42k4h0/vI6pTloacj6WrDSXTAFBgMrZXAwDTELMAkG\n\
-            A1UEAwwCczMwIBcNMjcwMTAzMDIzMzE0WhgPMjEyNjEyMTAwMjMzMTRaMA0xCzAJ\n\
-            BgNVBAMMAnMzMCowBQYDK2VwAyEArxalUq0/ApNoaFZjcnlOFoVtc1pGeoJ1DUs7\n\
-            sXbuKGejUzBRMB0GA1UdDgQWBBTtmoafYf+GLScwulNHBIc0cUc5zjAfBgNVHSME\n\
-            GDAWgBTtmoafYf+GLScwulNHBIc0cUc5zjAPBgNVHRMBAf8EBTADAQH/MAUGAytl\n\
-            cANBAIsrs27IpqcJtmrhY4TGyZvzxNN6/yPVnx29ugnHU9v4N0I8k1AR0uprLeka\n\
-            w/B5iI24VC5HuFSuqOSoZmsbLgo=\n\
-            -----END CERTIFICATE-----\n";
-        let others =
-            "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n-----BEGIN X509 CRL-----\n?\n";
-        assert_eq!(usable_certificates(&format!("{others}{authority}")), authority);
-    }
-
-    #[test]
-    fn an_error_has_the_server_s_message_unless_that_quotes_a_signed_url_or_a_secret() {
-        let transport =
-            Transport::new(&S3Config::new(String::new(), "id".into(), "rosebud".into()), "http://s3")
-                .unwrap();
-        let error = |message| transport.failure(&reply(403, message)).to_string();
-        assert_eq!(error("no\u{1b} entry"), "the S3 server answers 403: Denied: no entry");
-        assert_eq!(error("can&apos;t&#27;"), "the S3 server answers 403: Denied: can't");
-        for message in [
-            "bad key rosebud",
-            "rose&#98;ud",
-            "<![CDATA[X-Amz-Signature=f00]]>",
-            "/b/k?X-Amz-Signature=f00",
-            "X-Amz-Signature%3Df00",
-        ] {
-            assert!(error(message).ends_with("Denied: (a message that quotes the request)"), "{message}");
-        }
-    }
-
-    #[test]
-    fn an_error_document_with_status_200_fails_only_a_completion() {
-        assert!(reply(200, "").is_transient(Method::Post));
-        assert!(!reply(200, "").is_transient(Method::Get));
-        assert!(!reply(403, "").is_transient(Method::Post));
-    }
-
-    #[test]
-    fn slow_down_is_a_rate_limit_and_other_unavailability_is_not() {
-        let slow_down = Reply { body: b"<Error><Code>SlowDown</Code></Error>".into(), ..reply(503, "") };
-        assert!(slow_down.is_throttled() && reply(429, "").is_throttled());
-        assert!(!reply(503, "").is_throttled());
-    }
-}
+mod tests;
