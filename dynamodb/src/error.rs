@@ -6,6 +6,10 @@ use crate::{
 };
 use rondel_core::{register::RegisterError, request::RequestError, transaction::TransactionError};
 
+/// The reason of a register's refusal too, since nodes of release 0.1.6 know no reply for it.
+pub(crate) const RETRY_IN_DOUBT: &str = "an earlier attempt of this request may have updated the item, which changes too often \
+    to remember it; this attempt has changed nothing";
+
 /// Why a request to a table failed.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
@@ -37,6 +41,9 @@ pub enum TableError {
     /// Nothing was changed, and a retry after a pause can succeed.
     #[error("{0}")]
     Throttled(&'static str),
+    /// A retry has not run, because an earlier attempt may have applied its update, which would then count twice.
+    #[error("{RETRY_IN_DOUBT}")]
+    RetryInDoubt,
     /// A transaction was cancelled. Each of its writes has an entry.
     #[error("the transaction was cancelled")]
     Cancelled(Vec<Option<CancellationReason>>),
@@ -75,6 +82,7 @@ impl TableError {
         match self {
             Self::Register(error) => error.nothing_was_done(),
             Self::Transaction(error) => error.nothing_was_done(),
+            Self::RetryInDoubt => false,
             _ => true,
         }
     }

@@ -3,6 +3,7 @@
 use crate::{
     CancellationReason, ChangeKind, ITEM_BYTES_MAX, Table, TableError, TableStore, WriteError,
     catalog::ATTEMPTS_MAX,
+    error::RETRY_IN_DOUBT,
     item_row::ItemRow,
     keys,
     model::{self, Condition, EncodedItem, Item, Update},
@@ -193,7 +194,7 @@ impl TableStore {
     }
 
     /// As [`TableStore::write_item`], for a request that its client may repeat. An item applies an update once for each
-    /// [call](rondel_core::request::RequestOrigin), if fewer than 16 other updates come between the attempts.
+    /// [call](rondel_core::request::RequestOrigin), or refuses the retry with [`TableError::RetryInDoubt`].
     ///
     /// # Errors
     /// As [`TableStore::write_item`].
@@ -223,7 +224,12 @@ impl TableStore {
             let key = write.validate(table)?;
             self.pause(self.write_delay(&key)?).await;
             let message = write.to_message(table);
-            match self.rows_for(&message)?.alter(&key, &message).await.map_err(TableError::from)? {
+            let reply =
+                self.rows_for(&message)?.alter(&key, &message).await.map_err(|error| match error {
+                    RegisterError::Refused(why) if why == RETRY_IN_DOUBT => TableError::RetryInDoubt,
+                    error => error.into(),
+                })?;
+            match reply {
                 WriteReply::Stale => reloaded = self.reload(table).await?,
                 reply => {
                     let is_repeated =

@@ -3,6 +3,7 @@
 
 use crate::{
     ChangeKind, ITEM_BYTES_MAX, IndexProjection, StreamView, Table, TableError, TableSchema,
+    error::RETRY_IN_DOUBT,
     item_row::{ItemRow, PendingRecord, PointerNote},
     keys,
     model::{self, AttributeValue, Condition, EncodedItem, Item, Update},
@@ -82,6 +83,7 @@ impl Alter<ItemRow> for WriteItem {
         let reply = match message.to_owned().evaluate(draft) {
             Ok(reply) => reply,
             Err(error @ TableError::Undecodable(_)) => return Err(Refusal::Because(error.to_string())),
+            Err(TableError::RetryInDoubt) => return Err(Refusal::Because(RETRY_IN_DOUBT.into())),
             Err(invalid) => WriteReply::Invalid(invalid.to_string()),
         };
         if !matches!(reply, WriteReply::Done { .. }) {
@@ -108,13 +110,16 @@ impl WriteItem {
             return Ok(WriteReply::Stale);
         }
 
-        // An update is not idempotent, and an SDK repeats it if the response is lost.
-        if matches!(self.change, ItemChange::Update { .. }) {
+        // An SDK repeats an update if the response is lost.
+        if let ItemChange::Update { update, .. } = &self.change {
             if let Some(receipt) = draft.receipt() {
                 let has_outbox = row.has_outbox();
                 let new =
                     row.attributes.filter(|_| self.returns_items && receipt.has_token(row.changed_token));
                 return Ok(WriteReply::Done { old: None, new, kind: None, has_outbox, version: row.version });
+            }
+            if draft.may_have_lost_receipt() && !Update::decode(update)?.is_idempotent() {
+                return Err(TableError::RetryInDoubt);
             }
             draft.leave_receipt();
         }

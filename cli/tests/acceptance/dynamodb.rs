@@ -311,6 +311,11 @@ impl TableClient {
     }
 
     pub(crate) fn send(&self, operation: &str, body: &str) -> Answer {
+        self.send_with(operation, body, &[])
+    }
+
+    /// Sends a request with further headers, which it does not sign.
+    pub(crate) fn send_with(&self, operation: &str, body: &str, headers: &[&str]) -> Answer {
         let time = timestamp();
         let date = format!("x-amz-date:{time}");
         let target = format!("x-amz-target:DynamoDB_20120810.{operation}");
@@ -324,7 +329,8 @@ impl TableClient {
             "authorization: {ALGORITHM} Credential={}/{scope}, SignedHeaders={names}, Signature={signature}",
             self.key_id
         );
-        Http::connect(&self.address).ask("POST", "/", &[&date, &target, &authorization], body.as_bytes())
+        let headers = [&[date.as_str(), &target, &authorization], headers].concat();
+        Http::connect(&self.address).ask("POST", "/", &headers, body.as_bytes())
     }
 }
 

@@ -36,6 +36,7 @@ mod doctor;
 mod durability;
 mod dynamodb;
 mod dynamodb_commands;
+mod dynamodb_retries;
 mod error_codes;
 mod failures;
 mod fallbacks;

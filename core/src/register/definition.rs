@@ -238,7 +238,7 @@ impl<R: Register> Draft<'_, R> {
     }
 
     /// Leaves a receipt if the operation writes, so that a retry can tell that its call has taken effect. The register keeps
-    /// its last 16 receipts, for requests whose [origin](crate::request::RequestOrigin) has an id and a number.
+    /// at least its last 16 receipts, for requests whose [origin](crate::request::RequestOrigin) has an id and a number.
     pub fn leave_receipt(&mut self) {
         self.wants_receipt = true;
     }
@@ -247,6 +247,13 @@ impl<R: Register> Draft<'_, R> {
     #[must_use]
     pub fn receipt(&self) -> Option<Receipt> {
         self.snapshot.receipt
+    }
+
+    /// Whether an earlier attempt of the same call may have taken effect although there is no [receipt](Self::receipt). That is so
+    /// for a retry on a register that may have dropped a receipt of the last ten minutes.
+    #[must_use]
+    pub fn may_have_lost_receipt(&self) -> bool {
+        self.snapshot.may_have_lost_receipt
     }
 
     /// Deletes the value.

@@ -91,6 +91,22 @@ impl Update {
         })
     }
 
+    /// Whether a second application changes no item further. An increment, an append and a copy are not idempotent.
+    pub fn is_idempotent(&self) -> bool {
+        use AttributeValue::{List, Number};
+
+        self.actions.iter().all(|(path, action)| match action {
+            // Setting an element past the end appends it, and removing one shifts the others.
+            _ if path.steps.iter().any(|step| matches!(step, PathStep::Index(_))) => false,
+            UpdateAction::Set(UpdateOperand::IfNotExists(source, default)) if source == path => {
+                !default.reads(&|_| true)
+            }
+            UpdateAction::Set(operand) => !operand.reads(&|_| true),
+            UpdateAction::Add(value) => !matches!(**value, Number(_) | List(_)),
+            UpdateAction::Remove | UpdateAction::Delete(_) => true,
+        })
+    }
+
     /// `UPDATED_OLD`: the values that the update replaces or removes in `old`.
     pub fn updated_old(&self, old: &Item) -> Item {
         Projection::new(self.actions.iter().map(|(path, _)| path.clone()).collect()).apply(old)

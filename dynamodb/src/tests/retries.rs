@@ -5,9 +5,13 @@ use crate::model::ExpressionParser;
 use rondel_core::{proto::id::RequestId, request::RequestOrigin};
 
 fn increment() -> ItemWrite {
+    update("ADD #v :one")
+}
+
+fn update(expression: &str) -> ItemWrite {
     let values = serde_json::json!({ ":one": { "N": "1" } });
     let names = serde_json::json!({ "#v": "value" });
-    let update = ExpressionParser::new(Some(&names), Some(&values)).unwrap().update("ADD #v :one").unwrap();
+    let update = ExpressionParser::new(Some(&names), Some(&values)).unwrap().update(expression).unwrap();
     ItemWrite { returns_items: true, ..WriteAction::Update(key(1), update).into() }
 }
 
@@ -37,6 +41,36 @@ fn a_retried_update_counts_once_and_returns_the_item_until_that_changes() {
         }
         assert!(matches!(fixture.attempt(1, 3, &increment()).await, Ok(WriteOutcome::Repeated(None))));
         assert_eq!(fixture.stored().await, Some(item(1, 16)));
+    });
+}
+
+#[test]
+fn a_retry_never_counts_twice_however_many_updates_have_come_between() {
+    simulate(streamed(), async |fixture| {
+        for call in 1..=100 {
+            fixture.attempt(call, 1, &increment()).await.unwrap();
+            fixture.deliver().await;
+        }
+
+        let mut in_doubt = 0;
+        for call in 1..=100 {
+            match fixture.attempt(call, 2, &increment()).await {
+                Ok(WriteOutcome::Repeated(_)) => {}
+                Err(TableError::RetryInDoubt) => in_doubt += 1,
+                other => panic!("call {call}: {other:?}"),
+            }
+        }
+        assert_eq!(in_doubt, 100 - 64);
+        assert_eq!(fixture.stored().await, Some(item(1, 100)));
+
+        // Applying this one twice does no harm.
+        fixture.attempt(101, 2, &update("SET #v = :one")).await.unwrap();
+        assert_eq!(fixture.stored().await, Some(item(1, 1)));
+
+        // Once the item has been quiet, a retry without a receipt is known to be the first that arrives.
+        fixture.skip_hours(1).await;
+        fixture.attempt(102, 2, &increment()).await.unwrap();
+        assert_eq!(fixture.stored().await, Some(item(1, 2)));
     });
 }
 

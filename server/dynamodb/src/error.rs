@@ -10,6 +10,10 @@ use rondel_dynamodb::{
 };
 use serde_json::json;
 
+/// These two end a retried update. DynamoDB has neither, and SDKs retry no unknown exception with status 400.
+pub(crate) const ALREADY_APPLIED: &str = "AlreadyAppliedException";
+pub(crate) const OUTCOME_UNKNOWN: &str = "OutcomeUnknownException";
+
 const CONDITION_FAILED: &str = "The conditional request failed";
 const CONFLICT: &str = "Transaction is ongoing for the item";
 
@@ -152,6 +156,7 @@ impl From<WriteError> for ApiError {
                 let reasons = reasons.into_iter().enumerate();
                 Self::cancelled(reasons.map(|(index, reason)| cancellation(reason, item(index))).collect())
             }
+            TableError::RetryInDoubt => Self::new(OUTCOME_UNKNOWN, message),
             TableError::Trimmed => Self::new("TrimmedDataAccessException", message),
             TableError::Register(error) => error.into(),
             TableError::Transaction(error) => error.into(),

@@ -13,6 +13,7 @@ mod listener;
 mod metrics;
 mod operations;
 mod reader;
+mod refusals;
 mod signature;
 
 pub use listener::TableListener;

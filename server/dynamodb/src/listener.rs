@@ -6,8 +6,9 @@ use crate::{
     context::{ACCESS_DENIED, ApiContext, Caller, log_in},
     dispatch::{Operation, THROTTLING, TableApi, unknown_operation},
     document::Document,
-    error::ApiError,
+    error::{ALREADY_APPLIED, ApiError, OUTCOME_UNKNOWN},
     metrics::ListenerMetrics,
+    refusals::RefusedCalls,
     signature::ClaimedSignature,
 };
 use bytes::Bytes;
@@ -17,7 +18,7 @@ use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use parking_lot::Mutex;
 use rondel_access::{Principal, Security};
-use rondel_core::env::Env;
+use rondel_core::{env::Env, request::RequestOrigin};
 use rondel_dynamodb::TableStore;
 use rondel_server::{
     admission::{Api, Outcome, RequestKind, RequestMemory},
@@ -56,6 +57,7 @@ pub struct TableListener {
     bodies: Arc<Budget>,
     /// A request keeps its body while it waits for this memory, so one budget for both could deadlock.
     parsed: Arc<Budget>,
+    refused_updates: RefusedCalls,
     metrics: ListenerMetrics,
     next_request_id: AtomicU64,
 }
@@ -80,6 +82,7 @@ impl TableListener {
             bodies: context.node.budget(memory_bytes),
             // Only the working half of this budget is used.
             parsed: context.node.budget(2 * memory_bytes),
+            refused_updates: RefusedCalls::new(),
             metrics: ListenerMetrics::new(context.recorder),
             next_request_id: AtomicU64::new(env.random_u64()),
         })
@@ -116,10 +119,17 @@ impl TableListener {
 
         let observed =
             self.api.gateway.guard().slow_log().observe(Api::DynamoDb, kind, started, Some(&head.headers));
+
+        let origin = RequestOrigin::current();
+        let is_update = operation.is_some_and(|operation| operation.name == "UpdateItem");
+        let first_update = if is_update { self.refused_updates.first_attempt(&origin) } else { None };
+        let origin = if first_update.is_some() { origin.with_attempt(1) } else { origin };
+
         let mut progress = RequestProgress::default();
         let answered = match routed {
             Ok(operation) => {
-                observed.run(pin!(self.answer(&mut progress, operation, &guest, &head.headers, body))).await
+                let answer = pin!(self.answer(&mut progress, operation, &guest, &head.headers, body));
+                observed.run(pin!(origin.scope(answer))).await
             }
             Err(error) => Err(error),
         };
@@ -132,6 +142,9 @@ impl TableListener {
         let (mut response, error) = answered.unwrap_or_else(|error| {
             (self.response(error.status, error.to_document()).map(full_body), Some(error))
         });
+        if let Some((attempt, error)) = first_update.zip(error.as_ref()) {
+            self.refused_updates.record(attempt, error);
+        }
         if !progress.is_received {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
@@ -328,6 +341,7 @@ impl RequestProgress {
             THROTTLING if self.is_admitted && !error.is_rate_limit => Outcome::Failed,
             THROTTLING | ACCESS_DENIED => Outcome::Refused,
             UNREADABLE => Outcome::ClientError,
+            ALREADY_APPLIED | OUTCOME_UNKNOWN => Outcome::Failed,
             _ if self.is_login_refused => Outcome::Refused,
             _ if error.status >= 500 => Outcome::Failed,
             _ => Outcome::ClientError,

@@ -2,15 +2,26 @@
 
 use super::{object::REQUEST_ID, refusal::Refusal};
 use crate::riak_json::batch::parse_request_id;
-use hyper::HeaderMap;
+use hyper::{HeaderMap, header::HeaderValue};
 use rondel_core::{proto::id::RequestId, request::RequestOrigin};
 
 const ATTEMPT: &str = "x-rondel-attempt";
 /// The id of a batch of deletes or touches. Earlier releases refuse a batch with [`REQUEST_ID`].
 const BATCH_ID: &str = "x-rondel-batch-id";
-const SDK_ID: &str = "amz-sdk-invocation-id";
+/// The SDKs for PHP and Android use the second name.
+const SDK_IDS: [&str; 2] = ["amz-sdk-invocation-id", "aws-sdk-invocation-id"];
 /// Has the form `attempt=2; max=5`.
 const SDK_ATTEMPT: &str = "amz-sdk-request";
+/// Have the form `1/50`, and begin with the number of earlier attempts. Older SDKs for Java send the first, and those for PHP
+/// and Android the second.
+const SDK_RETRIES: [&str; 2] = ["amz-sdk-retry", "aws-sdk-retry"];
+
+/// Returns the id that one of Amazon's SDKs has given to all attempts of a call.
+#[must_use]
+pub fn sdk_invocation_id(headers: &HeaderMap) -> Option<&[u8]> {
+    let ids = SDK_IDS.into_iter().filter_map(|name| headers.get(name));
+    ids.map(HeaderValue::as_bytes).find(|id| !id.is_empty())
+}
 
 /// Adds the id and the number in a request's headers to its origin. Malformed ones count as absent.
 pub(super) fn identify(origin: RequestOrigin, headers: &HeaderMap) -> RequestOrigin {
@@ -33,15 +44,25 @@ pub(super) fn check(headers: &HeaderMap) -> Result<(), Refusal> {
 }
 
 fn of_headers(headers: &HeaderMap) -> (Option<RequestId>, Option<u32>) {
-    let Some(invocation) = headers.get(SDK_ID).filter(|id| !id.is_empty()) else {
+    let Some(invocation) = sdk_invocation_id(headers) else {
         let id = text(headers, REQUEST_ID).or_else(|| text(headers, BATCH_ID));
         return (id.and_then(parse_request_id), text(headers, ATTEMPT).and_then(parse_number));
     };
 
-    let hash = blake3::hash(invocation.as_bytes());
+    let hash = blake3::hash(invocation);
     let id = hash.as_bytes().first_chunk().map(|bytes| RequestId(u128::from_le_bytes(*bytes)));
+    // Ruby's SDK sends no number in its retry mode `legacy`. As first attempts, its requests still leave and find receipts.
+    (id, sdk_number(headers).or(Some(1)))
+}
+
+fn sdk_number(headers: &HeaderMap) -> Option<u32> {
     let mut parameters = text(headers, SDK_ATTEMPT).unwrap_or_default().split(';');
-    (id, parameters.find_map(|parameter| parse_number(parameter.trim().strip_prefix("attempt=")?)))
+    let number = parameters.find_map(|parameter| parse_number(parameter.trim().strip_prefix("attempt=")?));
+
+    number.or_else(|| {
+        let (retries, _) = SDK_RETRIES.into_iter().find_map(|name| text(headers, name))?.split_once('/')?;
+        retries.parse::<u32>().ok()?.checked_add(1)
+    })
 }
 
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
@@ -62,13 +83,28 @@ mod tests {
 
     #[test]
     fn an_sdk_numbers_its_attempts_among_other_parameters() {
-        let of = |id, request| of_headers(&headers(&[(SDK_ID, id), (SDK_ATTEMPT, request)]));
+        let of = |id, request| of_headers(&headers(&[(SDK_IDS[0], id), (SDK_ATTEMPT, request)]));
         let (id, number) = of("4f1c", "attempt=1");
 
         assert!(id.is_some() && number == Some(1));
         assert_eq!(of("4f1c", "ttl=20270101T000000Z; attempt=3; max=5"), (id, Some(3)));
-        assert_eq!(of("4f1c", "attempt=soon"), (id, None));
+        assert_eq!(of("4f1c", "attempt=soon"), (id, Some(1)));
         assert_ne!(of("4f1d", "attempt=1").0, id);
+    }
+
+    #[test]
+    fn the_marks_of_every_sdk_name_the_call() {
+        let (id, _) = of_headers(&headers(&[("amz-sdk-invocation-id", "4f1c")]));
+        assert!(id.is_some());
+
+        for (sdk, marks, number) in [
+            ("Ruby", &[("amz-sdk-invocation-id", "4f1c")][..], 1),
+            ("Java 1", &[("amz-sdk-invocation-id", "4f1c"), ("amz-sdk-retry", "2/50/490")], 3),
+            ("PHP", &[("aws-sdk-invocation-id", "4f1c"), ("aws-sdk-retry", "0/0")], 1),
+            ("PHP", &[("aws-sdk-invocation-id", "4f1c"), ("aws-sdk-retry", "1/37.5")], 2),
+        ] {
+            assert_eq!(of_headers(&headers(marks)), (id, Some(number)), "{sdk}");
+        }
     }
 
     #[test]

@@ -44,6 +44,7 @@ mod tests;
 mod transaction;
 mod walk;
 
+pub use attempt::sdk_invocation_id;
 pub use body::{Upload, UploadError, park};
 pub use browsers::is_passive_media;
 pub use discovery::LISTENER;

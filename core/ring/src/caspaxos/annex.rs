@@ -4,7 +4,10 @@
 //! The entries have the shape of stamps, and precede the stamps in [`Item::recent`](super::Item). There they outlast a
 //! delete, and a tombstone stays a row without a payload. A row without entries is the same as in every release.
 
-use super::item::Stamp;
+use super::{
+    item::Stamp,
+    receipts::{Receipt, Receipts},
+};
 use rondel_proto::id::RequestId;
 use std::num::NonZeroU16;
 use twox_hash::xxhash3_64;
@@ -12,7 +15,6 @@ use twox_hash::xxhash3_64;
 /// How long a fence is kept: the longest validity of a signed request to S3 or DynamoDB.
 pub(super) const FENCE_RETENTION_MS: u64 = 1_800_000;
 const FENCES_MAX: usize = 256;
-const RECEIPTS_MAX: usize = 16;
 
 /// The top byte of an entry's `token` is its kind. Fencing tokens stay far below these.
 const FENCE: u8 = 0xFF;
@@ -20,13 +22,13 @@ const RECEIPT: u8 = 0xFE;
 const TIMER: u8 = 0xFD;
 const INTENT_KEEPS_TIMER: u8 = 0xFC;
 const DETAIL_BITS: u32 = 56;
-const DETAIL_MASK: u64 = (1 << DETAIL_BITS) - 1;
+pub(super) const DETAIL_MASK: u64 = (1 << DETAIL_BITS) - 1;
 
 /// One numbered attempt of a client's call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CallAttempt {
     /// The hash of the call's id.
-    call: u64,
+    pub(super) call: u64,
     number: NonZeroU16,
 }
 
@@ -50,22 +52,6 @@ impl CallAttempt {
     }
 }
 
-/// The proof that a call has changed a register.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Receipt {
-    call: u64,
-    /// The low bits of the write's token.
-    token: u64,
-}
-
-impl Receipt {
-    /// Whether the call's write has this token.
-    #[must_use]
-    pub fn has_token(self, token: u64) -> bool {
-        self.token == token & DETAIL_MASK
-    }
-}
-
 /// Refuses the attempts of a call below `number`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Fence {
@@ -79,8 +65,7 @@ struct Fence {
 pub(super) struct Annex {
     /// Oldest first.
     fences: Vec<Fence>,
-    /// Oldest first.
-    receipts: Vec<Receipt>,
+    pub(super) receipts: Receipts,
     /// The token of the earlier write whose time to live the value continues.
     pub(super) timer: Option<u64>,
     /// Whether the write of the key's intent continues the time to live.
@@ -100,7 +85,7 @@ impl Annex {
                     let number = u16::try_from(detail & u64::from(u16::MAX)).unwrap_or(u16::MAX);
                     annex.fences.push(Fence { call: id, number, expires_s: detail >> u16::BITS });
                 }
-                RECEIPT => annex.receipts.push(Receipt { call: id, token: detail }),
+                RECEIPT => annex.receipts.0.push(Receipt { call: id, token: detail }),
                 TIMER => annex.timer = Some(id),
                 _ => annex.intent_keeps_timer = true,
             }
@@ -116,7 +101,7 @@ impl Annex {
             .fences
             .iter()
             .map(|fence| entry(FENCE, fence.call, fence.expires_s << u16::BITS | u64::from(fence.number)));
-        let receipts = self.receipts.iter().map(|receipt| entry(RECEIPT, receipt.call, receipt.token));
+        let receipts = self.receipts.0.iter().map(|receipt| entry(RECEIPT, receipt.call, receipt.token));
         let timer = self.timer.map(|token| entry(TIMER, token, 0));
         let intent = self.intent_keeps_timer.then(|| entry(INTENT_KEEPS_TIMER, 0, 0));
 
@@ -145,15 +130,6 @@ impl Annex {
 
     pub(super) fn drop_expired_fences(&mut self, passed_ms: u64) {
         self.fences.retain(|fence| fence.expires_s > passed_ms / 1_000);
-    }
-
-    pub(super) fn receipt(&self, attempt: CallAttempt) -> Option<Receipt> {
-        self.receipts.iter().copied().find(|receipt| receipt.call == attempt.call)
-    }
-
-    pub(super) fn add_receipt(&mut self, attempt: CallAttempt, token: u64) {
-        self.receipts.push(Receipt { call: attempt.call, token: token & DETAIL_MASK });
-        self.receipts.drain(..self.receipts.len().saturating_sub(RECEIPTS_MAX));
     }
 }
 
@@ -211,7 +187,7 @@ mod tests {
     fn the_entries_have_these_bytes_for_ever() {
         let annex = || Annex {
             fences: vec![Fence { call: 1, number: 2, expires_s: 0x7000_0003 }],
-            receipts: vec![Receipt { call: 4, token: 5 }],
+            receipts: Receipts(vec![Receipt { call: 4, token: 5 }]),
             timer: Some(6),
             intent_keeps_timer: true,
         };

@@ -12,10 +12,10 @@ mod locking;
 pub mod message;
 mod proposal;
 mod quorums;
+mod receipts;
 
 pub use acceptor::{Acceptor, Bounds};
 pub use annex::CallAttempt;
-pub use annex::Receipt;
 pub use envelope::{AttemptId, Envelope, Holder, SharedEnvelope};
 pub use item::{Ballot, Item, Payload};
 pub use locking::READ_BYTES_MAX;
@@ -23,3 +23,4 @@ pub use locking::{Prepare, Release, Vote};
 pub use message::{Action, Answer, DeltaAccept, DeltaSwap, Expectation, Report, Request, RowHeader, Swap};
 pub use proposal::{Alteration, Attempts, Effect, OperationFn, Proposal, Resolution, Snapshot, decode};
 pub use quorums::Quorums;
+pub use receipts::Receipt;

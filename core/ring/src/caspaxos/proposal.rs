@@ -31,6 +31,8 @@ pub struct Snapshot<'a> {
     pub is_due: bool,
     /// What an earlier attempt of the operation's call has left.
     pub receipt: Option<Receipt>,
+    /// The operation is a retry, and the register has dropped receipts that may be as recent as its call.
+    pub may_have_lost_receipt: bool,
 }
 
 /// What an operation does to a register.
@@ -108,6 +110,9 @@ impl Proposal {
         attempt: Option<CallAttempt>,
     ) -> Snapshot<'a> {
         let Item { payload, token, due_ms, .. } = &self.item;
+        let receipt = attempt.and_then(|attempt| self.annex.receipts.of(attempt.call));
+        let is_retry = attempt.is_some_and(CallAttempt::is_retry);
+
         Snapshot {
             key,
             payload: payload.as_ref(),
@@ -117,7 +122,8 @@ impl Proposal {
             all_upgraded: true,
             is_finalized: true,
             is_due: payload.is_some() && *due_ms == Some(0),
-            receipt: attempt.and_then(|attempt| self.annex.receipt(attempt)),
+            receipt,
+            may_have_lost_receipt: is_retry && receipt.is_none() && !self.annex.receipts.has_all_recent(time),
         }
     }
 
@@ -180,7 +186,7 @@ impl Proposal {
 
     /// Applies the result of an attempt's operation, and returns its reply.
     #[doc(hidden)]
-    pub fn apply(&mut self, altered: Alteration, attempt: Option<CallAttempt>) -> Bytes {
+    pub fn apply(&mut self, altered: Alteration, attempt: Option<CallAttempt>, time: ClockReading) -> Bytes {
         let Alteration { effect, reply, keeps_ttl, wants_receipt } = altered;
         let payload = match effect {
             Effect::Set(payload) => Some(payload),
@@ -194,7 +200,7 @@ impl Proposal {
         let token = self.next_token();
         self.replace(Version { token, payload }, keeps_ttl);
         if let Some(attempt) = attempt.filter(|_| wants_receipt) {
-            self.annex.add_receipt(attempt, token);
+            self.annex.receipts.add(attempt.call, token, time);
         }
         reply
     }
@@ -326,6 +332,8 @@ impl<T> Attempts<T> {
 mod tests {
     use super::*;
 
+    const TIME: ClockReading = ClockReading { now_ms: 0, passed_ms: 0 };
+
     fn alteration(effect: Effect) -> Alteration {
         Alteration { effect, reply: Bytes::new(), keeps_ttl: false, wants_receipt: false }
     }
@@ -336,7 +344,7 @@ mod tests {
 
     fn altered(base: Option<Item>, alteration: Alteration, id: u64) -> Item {
         let mut proposal = Proposal::new(base, 0);
-        proposal.apply(alteration, None);
+        proposal.apply(alteration, None, TIME);
         proposal.finish(id)
     }
 
@@ -419,7 +427,7 @@ mod tests {
     #[test]
     fn tokens_grow_across_deletes_and_stay_above_the_floor() {
         let mut proposal = Proposal::new(Some(written(None, 1)), 0);
-        proposal.apply(alteration(Effect::Delete), None);
+        proposal.apply(alteration(Effect::Delete), None, TIME);
         assert_eq!(written(Some(proposal.finish(2)), 3).token, 3);
         assert_eq!(Proposal::new(None, 40).next_token(), 41);
     }

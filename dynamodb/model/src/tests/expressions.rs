@@ -25,6 +25,30 @@ fn conditions_follow_precedence_and_tolerate_other_types() {
 }
 
 #[test]
+fn an_update_is_idempotent_only_if_a_repeat_changes_nothing() {
+    for (text, expected) in [
+        ("SET n = :1, m.x = :2 + :1 REMOVE s", true),
+        ("SET x = if_not_exists(x, :2)", true),
+        ("ADD ss :ss DELETE ns :ns", true),
+        ("ADD n :1", false),
+        ("SET s = :h, n = n + :1", false),
+        ("SET x = if_not_exists(x, :2) + :1", false),
+        ("SET l = list_append(l, :l)", false),
+        ("SET x = n, n = :1", false),
+        ("SET x = if_not_exists(n, :2), n = :1", false),
+        ("SET l[9] = :1", false),
+        ("REMOVE l[0]", false),
+    ] {
+        let update = parser().update(text).unwrap();
+        let once = update.apply(&sample()).unwrap();
+        let twice = update.apply(&once).unwrap();
+
+        assert_eq!(once == twice, expected, "{text}");
+        assert_eq!(update.is_idempotent(), expected, "{text}");
+    }
+}
+
+#[test]
 fn updates_refer_to_the_item_before_the_update() {
     for (text, name, expected) in [
         ("SET n = :1, x = n - :2", "x", json!({"N": "-3.5"})),

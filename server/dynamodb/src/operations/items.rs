@@ -7,7 +7,7 @@ use super::{
 use crate::{
     context::{ApiContext, TableAccess},
     document::Document,
-    error::ApiError,
+    error::{ALREADY_APPLIED, ApiError},
     reader::{Fields, read_request},
 };
 use rondel_core::proto::boxed;
@@ -128,7 +128,7 @@ fn returned_again(
         }
         _ => None,
     };
-    attributes.map(Some).ok_or_else(|| ApiError::internal(RETURN_VALUES_GONE.into()))
+    attributes.map(Some).ok_or_else(|| ApiError::new(ALREADY_APPLIED, RETURN_VALUES_GONE))
 }
 
 impl<'a> WriteRequest<'a> {

@@ -78,8 +78,8 @@ pub(super) fn write_options(
 ) -> S3Result<WriteOptions> {
     let if_none_match = single_etag(if_none_match)?.map(|etag| etag.trim_start_matches("W/").to_owned());
     let conditions = Conditions { if_match: single_etag(if_match)?, if_none_match, ..Conditions::default() };
-    let invocation = headers.get("amz-sdk-invocation-id").filter(|id| !id.is_empty());
-    let request = invocation.and_then(|id| blake3::hash(id.as_bytes()).as_bytes().first_chunk().copied());
+    let invocation = rondel_server::http::sdk_invocation_id(headers);
+    let request = invocation.and_then(|id| blake3::hash(id).as_bytes().first_chunk().copied());
     Ok(WriteOptions { conditions, request: request.map(u64::from_be_bytes) })
 }
 

@@ -141,7 +141,7 @@ impl Evaluator<'_> {
         }
 
         // The write leaves the key's before-image in place, since a running snapshot may still need it.
-        let reply = proposal.apply(altered, attempt);
+        let reply = proposal.apply(altered, attempt, self.time);
         Ok(Verdict::Done(Ok(reply)))
     }
 
