@@ -10,7 +10,7 @@ use crate::{
     output::Format,
     targets::CommandEffect,
 };
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, builder::BoolishValueParser};
 use std::ffi::{OsStr, OsString};
 
 /// A Dynamo-style key-value store, with eventual or strong consistency, and with the APIs of Riak, S3 and DynamoDB.
@@ -22,6 +22,10 @@ pub(crate) struct Arguments {
     #[arg(long, global = true, value_enum, default_value_t, env = "RONDEL_FORMAT")]
     #[arg(help_heading = help::OUTPUT_OPTIONS)]
     pub(crate) format: Format,
+    /// Do not ask before a step that can't be undone
+    #[arg(long, global = true, env = "RONDEL_YES", value_parser = BoolishValueParser::new())]
+    #[arg(help_heading = help::OUTPUT_OPTIONS)]
+    pub(crate) yes: bool,
     #[command(subcommand)]
     pub(crate) command: Command,
     #[arg(skip)]
@@ -199,7 +203,7 @@ mod tests {
             let start = command.find_subcommand("start").unwrap().get_arguments();
             start.chain(command.get_arguments()).filter(|flag| flag.get_env().is_some()).count()
         };
-        assert_eq!((from_variables(""), from_variables("json")), (0, 2));
+        assert_eq!((from_variables(""), from_variables("json")), (0, 3));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use clap::Command;
 pub(crate) const CONNECTION_OPTIONS: &str = "Connection options";
 /// The heading of the flags that mark an argument as Base64.
 pub(crate) const ENCODING_OPTIONS: &str = "Encoding options";
-/// The heading of `--format`.
+/// The heading of `--format` and `--yes`.
 pub(crate) const OUTPUT_OPTIONS: &str = "Output options";
 
 /// Longer lines are hard to read, however wide the terminal is.

@@ -59,7 +59,7 @@ fn main() -> ExitCode {
         }
     };
     arguments.effect.declare();
-    let output = Output::new(arguments.format);
+    let output = Output::new(arguments.format).with_consent(arguments.yes);
     let outcome = commands::run(arguments.command, output);
     // A blocked standard error must not keep a node's process alive.
     let can_report = rondel_app::log_queue::flush();

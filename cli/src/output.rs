@@ -70,12 +70,24 @@ pub(crate) trait Report: Serialize {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Output {
     format: Format,
+    /// Whether `--yes` has answered all questions.
+    has_consent: bool,
 }
 
 impl Output {
     /// Writes in this format.
     pub(crate) fn new(format: Format) -> Self {
-        Self { format }
+        Self { format, has_consent: false }
+    }
+
+    /// With `has_consent`, the command asks no question.
+    pub(crate) fn with_consent(self, has_consent: bool) -> Self {
+        Self { has_consent, ..self }
+    }
+
+    /// Whether the flags allow a question. JSON is for programs, which answer none.
+    pub(crate) fn may_ask(&self) -> bool {
+        !self.has_consent && !self.is_json()
     }
 
     /// Whether the format is JSON.
@@ -109,6 +121,13 @@ impl Output {
         if !self.is_json() {
             // A failure to write to standard error cannot be reported.
             let _ = writeln!(io::stderr().lock(), "{}", visible_lines(text.to_string().as_bytes()));
+        }
+    }
+
+    /// As [`note`](Self::note), but only to a terminal. It is for remarks on an ordinary outcome, which cron would mail.
+    pub(crate) fn hint(&self, text: impl fmt::Display) {
+        if io::stderr().is_terminal() {
+            self.note(text);
         }
     }
 

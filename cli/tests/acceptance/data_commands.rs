@@ -1,6 +1,6 @@
 //! The data commands report only what they did, and a slip on the command line destroys nothing.
 
-use crate::harness::{Ended, Node, RONDEL, Running, eventually, json, rondel};
+use crate::harness::{Ended, Node, RONDEL, Running, TerminalSession, eventually, json, rondel};
 use nix::sys::signal::Signal;
 use std::{fs, io::Write, net::TcpListener, path::Path, process::Command};
 
@@ -50,6 +50,10 @@ fn spawn(node: &Node, line: &str, more: &[&str]) -> Running {
 
 fn run(node: &Node, line: &str, more: &[&str]) -> Ended {
     spawn(node, line, more).ended()
+}
+
+fn at_terminal(node: &Node, line: &str) -> Ended {
+    TerminalSession::spawn(Command::new(RONDEL).args(line.split(' ')).args(["--hosts", node.pb()])).ended()
 }
 
 fn feed(node: &Node, line: &str, input: &[u8]) -> Ended {
@@ -106,11 +110,15 @@ fn guesses_and_empty_results_lead_to_the_right_command(node: &Node) {
         ("kv range scores --gte b --lte a", "", "swap them"),
         ("kv range scores --count --limit 2", "2\n", "stopped at --limit"),
     ] {
-        let ended = run(node, line, &[]);
+        let ended = at_terminal(node, line);
         assert!(ended.err.contains(remark), "{line}: {ended:?}");
         assert_eq!(ended.ok(), out, "{line}");
+
+        let ended = run(node, line, &[]);
+        assert!(!ended.err.contains(remark), "{line}: {ended:?}");
+        assert_eq!(ended.ok(), out, "{line}");
     }
-    assert_eq!(run(node, "kv list letters --format json", &[]).err, "");
+    assert_eq!(at_terminal(node, "kv list letters --format json").err, "");
     assert!(run(node, "kv list", &[]).ok().lines().is_sorted());
 }
 

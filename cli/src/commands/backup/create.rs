@@ -42,6 +42,13 @@ impl CreateReport {
         self.copy.name
     }
 
+    /// The notes stay off standard output, from which scripts take the backup's name.
+    fn print(&self, output: Output) -> io::Result<()> {
+        output.report_outcome(self)?;
+        self.notes.iter().for_each(|note| output.hint(format!("  {note}")));
+        Ok(())
+    }
+
     /// Fails if the backup has skipped a damaged object, or lacks part of a bucket that has data.
     fn check_complete(&self) -> anyhow::Result<()> {
         if !self.copy.skipped.is_empty() {
@@ -67,7 +74,6 @@ impl Report for CreateReport {
         let what = after.as_ref().map_or("full".to_owned(), |after| format!("incremental since {after}"));
         let what = what + &except(&self.copy);
         writeln!(out, "{name}: {what}, {} in {}", counted(*rows, "row"), HumanBytes(*bytes))?;
-        self.notes.iter().try_for_each(|note| writeln!(out, "  {note}"))?;
         skipped.iter().try_for_each(|key| writeln!(out, "  damaged, and skipped: {key}"))?;
         if let Some(why) = &self.not_removed {
             return writeln!(out, "no old backup was removed: {why}");
@@ -95,7 +101,7 @@ pub(super) async fn run(options: &Create, output: Output) -> anyhow::Result<()> 
             error = interruption(&options.folder) => return Err(error),
             created = take(&directory, &options.hosts, &wanted, output) => created?,
         };
-        output.report_outcome(&created)?;
+        created.print(output)?;
         return created.check_complete();
     };
 
@@ -113,7 +119,7 @@ pub(super) async fn run(options: &Create, output: Output) -> anyhow::Result<()> 
         let taken = async {
             match created.await {
                 Ok(created) => {
-                    output.report_outcome(&created)?;
+                    created.print(output)?;
                     created.check_complete().unwrap_or_else(|error| output.error(&error));
                 }
                 Err(error) => output.error(&error.context("no backup was created")),

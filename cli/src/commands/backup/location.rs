@@ -7,6 +7,7 @@ use rondel_backup::{BackupKeys, Directory, DirectoryError, S3Config};
 use std::{
     env,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
@@ -60,7 +61,7 @@ pub(super) async fn wait_for_writer(
         }
 
         if !std::mem::replace(&mut has_waited, true) {
-            output.note(format!("waiting for the other backup in {}", folder.display()));
+            output.hint(format!("waiting for the other backup in {}", folder.display()));
         }
         rt::sleep(pause).await;
     }
@@ -83,6 +84,7 @@ pub(super) fn s3_url(folder: &Path) -> Option<&str> {
 fn waiting_config(output: Output) -> anyhow::Result<S3Config> {
     let mut config = s3_config(|name| env::var(name).ok())?;
     config.rate_limit_waiter = Some(output.rate_limit_waiter());
+    config.on_retry = Some(Arc::new(move |message: &str| output.warn(message)));
     Ok(config)
 }
 

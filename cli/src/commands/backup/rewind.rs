@@ -155,7 +155,7 @@ async fn present_backup(flags: &Rewind, output: Output) -> anyhow::Result<String
     }
     drop(directory);
 
-    output.note("taking a backup of the present state");
+    output.hint("taking a backup of the present state");
     let directory = location::wait_for_writer(&flags.folder, &flags.key_file, output).await?;
     create::take(&directory, &flags.hosts, &CreateOptions::default(), output)
         .await

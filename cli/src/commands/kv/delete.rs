@@ -103,7 +103,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     let may_lack_type = was.is_empty() && bucket_type.is_none();
     output.report(&DeleteReport { names: object.told(), was, remaining, shown: object.shown() })?;
     if may_lack_type {
-        output.note(empty_result::of_key(&key, None));
+        output.hint(empty_result::of_key(&key, None));
     }
     Ok(())
 }

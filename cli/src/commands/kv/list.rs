@@ -76,7 +76,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         output.report(&Count { count: names.count })?;
     }
     if let Some(remark) = options.remark(&names)? {
-        output.note(remark);
+        output.hint(remark);
     }
     if names.is_for_terminal && names.odd > 0 {
         output.note(format!(

@@ -95,10 +95,10 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     output.report_all(options.count.then_some(RangeCount { count }))?;
     // The last page of a range may be empty.
     if count == 0 && options.cursor.is_none() {
-        output.note(empty_result::of_range(&request, options.bucket_type.as_deref()));
+        output.hint(empty_result::of_range(&request, options.bucket_type.as_deref()));
     }
     if options.count && request.limit == Some(0) {
-        output.note("counting stopped at --limit; leave it out to count the whole range");
+        output.hint("counting stopped at --limit; leave it out to count the whole range");
     }
     Ok(output.report_all(request.cursor.map(|cursor| NextPage { cursor }))?)
 }

@@ -184,7 +184,7 @@ impl Runner {
             && (self.admin.is_none() || !takes("admin") || takes("hosts"));
         let mut command = Command::new(&self.program);
         command.args(flags);
-        crate::irreversible::pass_on_terminal(&mut command);
+        crate::irreversible::pass_on_terminal(&mut command, self.output);
         if let Some(dir) = self.cluster.dir.as_ref().filter(|_| takes_dir) {
             command.arg("--dir").arg(dir);
         }

@@ -7,6 +7,7 @@ mod dev;
 mod http;
 mod node;
 mod receiver;
+mod terminal;
 mod volume;
 
 pub(crate) use authority::Authority;
@@ -16,6 +17,7 @@ pub(crate) use dev::Dev;
 pub(crate) use http::{Answer, Http, begin_tls};
 pub(crate) use node::{Node, start};
 pub(crate) use receiver::{Post, Receiver};
+pub(crate) use terminal::TerminalSession;
 pub(crate) use volume::{Volume, on_own_file_system, skipped, with_fstab};
 pub(crate) use xtask::{
     ports::free_ports,

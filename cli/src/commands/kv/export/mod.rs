@@ -144,7 +144,7 @@ async fn export(
 
     let totals = writer.finish()?;
     if totals.objects == 0 {
-        output.note(empty_result::of_keys(bucket, options.bucket_type.as_deref(), b""));
+        output.hint(empty_result::of_keys(bucket, options.bucket_type.as_deref(), b""));
     }
     Ok(totals)
 }
