@@ -13,6 +13,8 @@
 //! `0e67a07.tar.zst` is finalized, and adds the fences of retried writes, an item of 90 kB that patches wrote, and 1,100
 //! buckets, of which its files list every twentieth.
 
+mod invocations;
+
 use crate::{
     dynamodb::TableClient,
     harness::{Client, Dev, Ended, Http, eventually, finds, json, rondel},
