@@ -42,10 +42,18 @@ fn a_retried_update_counts_once_or_ends_its_call() {
     }
     assert_fails(&counter.add(&BOTO3("boto3", 4)), "OutcomeUnknownException");
     assert_fails(&counter.add(&PHP("php", 3)), "OutcomeUnknownException");
-    assert_eq!(counter.value(), "73");
+    assert_fails(&counter.add(&RUBY("ruby", 3)), "OutcomeUnknownException");
+    assert_eq!(counter.add(&BOTO3("never-arrived", 2)).status, 200);
+    assert_eq!(counter.value(), "74");
+
+    // The coordinator forgets the receipts that it has dropped.
+    dev.steer("stop", "node1").ok();
+    dev.steer("start", "node1").ok();
+    eventually("the node", || (counter.0.send("ListTables", "{}").status == 200).then_some(()));
+    assert_fails(&counter.add(&BOTO3("boto3", 5)), "OutcomeUnknownException");
 
     a_throttled_update_of_a_busy_item_succeeds_in_the_end(&dev, &counter);
-    assert_eq!(counter.value(), "74");
+    assert_eq!(counter.value(), "75");
 }
 
 fn a_throttled_update_of_a_busy_item_succeeds_in_the_end(dev: &Dev, counter: &Counter) {

@@ -249,8 +249,8 @@ impl<R: Register> Draft<'_, R> {
         self.snapshot.receipt
     }
 
-    /// Whether an earlier attempt of the same call may have taken effect although there is no [receipt](Self::receipt). That is so
-    /// for a retry on a register that may have dropped a receipt of the last ten minutes.
+    /// Whether an earlier attempt of the same call may have taken effect although there is no [receipt](Self::receipt), because
+    /// the register is too busy to keep those of the last ten minutes.
     #[must_use]
     pub fn may_have_lost_receipt(&self) -> bool {
         self.snapshot.may_have_lost_receipt

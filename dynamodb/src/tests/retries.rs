@@ -63,14 +63,13 @@ fn a_retry_never_counts_twice_however_many_updates_have_come_between() {
         assert_eq!(in_doubt, 100 - 64);
         assert_eq!(fixture.stored().await, Some(item(1, 100)));
 
-        // Applying this one twice does no harm.
-        fixture.attempt(101, 2, &update("SET #v = :one")).await.unwrap();
-        assert_eq!(fixture.stored().await, Some(item(1, 1)));
+        // The coordinator knows that no earlier attempt of this call has arrived.
+        fixture.attempt(101, 2, &increment()).await.unwrap();
+        assert_eq!(fixture.stored().await, Some(item(1, 101)));
 
-        // Once the item has been quiet, a retry without a receipt is known to be the first that arrives.
-        fixture.skip_hours(1).await;
-        fixture.attempt(102, 2, &increment()).await.unwrap();
-        assert_eq!(fixture.stored().await, Some(item(1, 2)));
+        // An idempotent update may run twice, as a put may.
+        fixture.attempt(1, 3, &update("SET #v = :one")).await.unwrap();
+        assert_eq!(fixture.stored().await, Some(item(1, 1)));
     });
 }
 

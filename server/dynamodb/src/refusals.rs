@@ -1,7 +1,7 @@
 //! The updates that this node has refused, so that their retries count as first attempts (docs/internals/retries.md).
 //!
-//! A busy item refuses a retried increment, because it may have dropped the receipt of an earlier attempt. But a busy item
-//! is also the one that gets throttled, and its clients rely on retries.
+//! After its coordinator has changed, a busy item can't tell whether a retried increment has run, and refuses it. But that is
+//! also when nodes answer with status 503 or throttle, and clients rely on retries.
 
 use crate::{dispatch::THROTTLING, error::ApiError};
 use parking_lot::Mutex;

@@ -57,12 +57,19 @@ fn of_headers(headers: &HeaderMap) -> (Option<RequestId>, Option<u32>) {
 
 fn sdk_number(headers: &HeaderMap) -> Option<u32> {
     let mut parameters = text(headers, SDK_ATTEMPT).unwrap_or_default().split(';');
-    let number = parameters.find_map(|parameter| parse_number(parameter.trim().strip_prefix("attempt=")?));
+    let retries = match parameters.find_map(|parameter| parameter.trim().strip_prefix("attempt=")) {
+        Some(attempt) if numbers_from_zero(headers) => attempt,
+        Some(attempt) => return parse_number(attempt),
+        None => SDK_RETRIES.into_iter().find_map(|name| text(headers, name))?.split_once('/')?.0,
+    };
+    retries.parse::<u32>().ok()?.checked_add(1)
+}
 
-    number.or_else(|| {
-        let (retries, _) = SDK_RETRIES.into_iter().find_map(|name| text(headers, name))?.split_once('/')?;
-        retries.parse::<u32>().ok()?.checked_add(1)
-    })
+/// Whether the request comes from a release of Ruby's SDK whose first attempt is number 0.
+fn numbers_from_zero(headers: &HeaderMap) -> bool {
+    let version = text(headers, "user-agent").and_then(|agent| agent.strip_prefix("aws-sdk-ruby3/3."));
+    let minor = version.and_then(|version| version.split_once('.')?.0.parse::<u32>().ok());
+    minor.is_some_and(|minor| minor < 248)
 }
 
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
@@ -96,9 +103,13 @@ mod tests {
     fn the_marks_of_every_sdk_name_the_call() {
         let (id, _) = of_headers(&headers(&[("amz-sdk-invocation-id", "4f1c")]));
         assert!(id.is_some());
+        let ruby = |agent, request| [(SDK_IDS[0], "4f1c"), ("user-agent", agent), (SDK_ATTEMPT, request)];
 
         for (sdk, marks, number) in [
             ("Ruby", &[("amz-sdk-invocation-id", "4f1c")][..], 1),
+            ("Ruby", &ruby("aws-sdk-ruby3/3.168.1 ruby/3.1.2", "attempt=0; max=3"), 1),
+            ("Ruby", &ruby("aws-sdk-ruby3/3.211.0 ua/2.1", "attempt=1; max=3"), 2),
+            ("Ruby", &ruby("aws-sdk-ruby3/3.250.0 ua/2.1", "attempt=1; max=3"), 1),
             ("Java 1", &[("amz-sdk-invocation-id", "4f1c"), ("amz-sdk-retry", "2/50/490")], 3),
             ("PHP", &[("aws-sdk-invocation-id", "4f1c"), ("aws-sdk-retry", "0/0")], 1),
             ("PHP", &[("aws-sdk-invocation-id", "4f1c"), ("aws-sdk-retry", "1/37.5")], 2),

@@ -2,7 +2,7 @@
 //! for repair.
 
 use crate::{
-    caspaxos::{Ballot, CallAttempt, Release, message},
+    caspaxos::{Ballot, CallAttempt, DroppedReceipts, Release, message},
     origin::Sender,
     reply::ReplyTo,
     request::register::{IntentResolver, LargePrepares, LockQueues},
@@ -80,6 +80,7 @@ pub struct RegisterState {
 
     pub(crate) locks: LockQueues,
     pub(crate) large_prepares: LargePrepares,
+    pub(crate) dropped_receipts: Mutex<DroppedReceipts>,
     pub intents: Box<dyn IntentResolver>,
     /// Held while this node runs a task that may have ended earlier processes.
     pub suspect_turn: tokio::sync::Mutex<()>,
@@ -121,6 +122,7 @@ impl RegisterState {
             queues: Mutex::default(),
             locks: LockQueues::default(),
             large_prepares: LargePrepares::default(),
+            dropped_receipts: Mutex::new(DroppedReceipts::new(proposer)),
             intents,
             suspect_turn: tokio::sync::Mutex::default(),
             ballots: OnceLock::new(),

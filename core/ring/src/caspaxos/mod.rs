@@ -6,6 +6,7 @@
 mod acceptor;
 mod annex;
 pub mod delta;
+mod dropped_receipts;
 mod envelope;
 mod item;
 mod locking;
@@ -16,6 +17,7 @@ mod receipts;
 
 pub use acceptor::{Acceptor, Bounds};
 pub use annex::CallAttempt;
+pub use dropped_receipts::DroppedReceipts;
 pub use envelope::{AttemptId, Envelope, Holder, SharedEnvelope};
 pub use item::{Ballot, Item, Payload};
 pub use locking::READ_BYTES_MAX;

@@ -1,7 +1,7 @@
 //! Proposals: applying a batch of operations to a register's newest value, and resolving earlier attempts.
 
 use super::{
-    CallAttempt, DeltaSwap, Expectation, Item, Payload, Receipt, Swap,
+    CallAttempt, DeltaSwap, DroppedReceipts, Expectation, Item, Payload, Receipt, Swap,
     annex::{self, Annex},
     delta,
     envelope::{Attachments, Holder, Version},
@@ -31,7 +31,7 @@ pub struct Snapshot<'a> {
     pub is_due: bool,
     /// What an earlier attempt of the operation's call has left.
     pub receipt: Option<Receipt>,
-    /// The operation is a retry, and the register has dropped receipts that may be as recent as its call.
+    /// See [`Proposal::may_have_lost_receipt`].
     pub may_have_lost_receipt: bool,
 }
 
@@ -110,9 +110,6 @@ impl Proposal {
         attempt: Option<CallAttempt>,
     ) -> Snapshot<'a> {
         let Item { payload, token, due_ms, .. } = &self.item;
-        let receipt = attempt.and_then(|attempt| self.annex.receipts.of(attempt.call));
-        let is_retry = attempt.is_some_and(CallAttempt::is_retry);
-
         Snapshot {
             key,
             payload: payload.as_ref(),
@@ -122,9 +119,26 @@ impl Proposal {
             all_upgraded: true,
             is_finalized: true,
             is_due: payload.is_some() && *due_ms == Some(0),
-            receipt,
-            may_have_lost_receipt: is_retry && receipt.is_none() && !self.annex.receipts.has_all_recent(time),
+            receipt: attempt.and_then(|attempt| self.annex.receipts.of(attempt.call)),
+            may_have_lost_receipt: false,
         }
+    }
+
+    /// Whether an earlier attempt of the call may have left a receipt that the register has dropped.
+    #[doc(hidden)]
+    pub fn may_have_lost_receipt(
+        &self,
+        attempt: CallAttempt,
+        time: ClockReading,
+        dropped: &DroppedReceipts,
+    ) -> bool {
+        self.annex.receipts.may_have_lost(attempt.call, attempt.is_retry(), time, dropped)
+    }
+
+    /// Records that the call has made the latest write.
+    #[doc(hidden)]
+    pub fn add_receipt(&mut self, attempt: CallAttempt, time: ClockReading, dropped: &mut DroppedReceipts) {
+        self.annex.receipts.add(attempt.call, self.item.token, time, dropped);
     }
 
     /// Whether a later attempt of the same call has reached the register.
@@ -184,10 +198,10 @@ impl Proposal {
         Ok(Alteration { effect, reply, keeps_ttl: false, wants_receipt: false })
     }
 
-    /// Applies the result of an attempt's operation, and returns its reply.
+    /// Applies the result of an operation, and returns its reply.
     #[doc(hidden)]
-    pub fn apply(&mut self, altered: Alteration, attempt: Option<CallAttempt>, time: ClockReading) -> Bytes {
-        let Alteration { effect, reply, keeps_ttl, wants_receipt } = altered;
+    pub fn apply(&mut self, altered: Alteration) -> Bytes {
+        let Alteration { effect, reply, keeps_ttl, .. } = altered;
         let payload = match effect {
             Effect::Set(payload) => Some(payload),
             Effect::Delete => None,
@@ -199,9 +213,6 @@ impl Proposal {
 
         let token = self.next_token();
         self.replace(Version { token, payload }, keeps_ttl);
-        if let Some(attempt) = attempt.filter(|_| wants_receipt) {
-            self.annex.receipts.add(attempt.call, token, time);
-        }
         reply
     }
 
@@ -332,8 +343,6 @@ impl<T> Attempts<T> {
 mod tests {
     use super::*;
 
-    const TIME: ClockReading = ClockReading { now_ms: 0, passed_ms: 0 };
-
     fn alteration(effect: Effect) -> Alteration {
         Alteration { effect, reply: Bytes::new(), keeps_ttl: false, wants_receipt: false }
     }
@@ -344,7 +353,7 @@ mod tests {
 
     fn altered(base: Option<Item>, alteration: Alteration, id: u64) -> Item {
         let mut proposal = Proposal::new(base, 0);
-        proposal.apply(alteration, None, TIME);
+        proposal.apply(alteration);
         proposal.finish(id)
     }
 
@@ -427,7 +436,7 @@ mod tests {
     #[test]
     fn tokens_grow_across_deletes_and_stay_above_the_floor() {
         let mut proposal = Proposal::new(Some(written(None, 1)), 0);
-        proposal.apply(alteration(Effect::Delete), None, TIME);
+        proposal.apply(alteration(Effect::Delete));
         assert_eq!(written(Some(proposal.finish(2)), 3).token, 3);
         assert_eq!(Proposal::new(None, 40).next_token(), 41);
     }

@@ -141,7 +141,11 @@ impl Evaluator<'_> {
         }
 
         // The write leaves the key's before-image in place, since a running snapshot may still need it.
-        let reply = proposal.apply(altered, attempt, self.time);
+        let leaves_receipt = altered.wants_receipt && altered.effect.is_write();
+        let reply = proposal.apply(altered);
+        if let Some(attempt) = attempt.filter(|_| leaves_receipt) {
+            proposal.add_receipt(attempt, self.time, &mut self.shared.registers.dropped_receipts.lock());
+        }
         Ok(Verdict::Done(Ok(reply)))
     }
 
@@ -222,7 +226,14 @@ impl Evaluator<'_> {
     ) -> Result<Alteration, Failure> {
         let service = self.service;
         let is_finalized = self.topology.is_finalized();
-        let snapshot = Snapshot { is_finalized, ..proposal.snapshot(self.key, self.time, attempt) };
+        let may_have_lost_receipt = attempt.is_some_and(|attempt| {
+            proposal.may_have_lost_receipt(attempt, self.time, &self.shared.registers.dropped_receipts.lock())
+        });
+        let snapshot = Snapshot {
+            is_finalized,
+            may_have_lost_receipt,
+            ..proposal.snapshot(self.key, self.time, attempt)
+        };
 
         let function = service.registers.as_ref().and_then(|functions| functions.get(&message));
         let altered = match function.zip(service.handlers.get(&message)) {
