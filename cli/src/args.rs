@@ -10,7 +10,7 @@ use crate::{
     output::Format,
     targets::CommandEffect,
 };
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, builder::BoolishValueParser};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::ffi::{OsStr, OsString};
 
 /// A Dynamo-style key-value store, with eventual or strong consistency, and with the APIs of Riak, S3 and DynamoDB.
@@ -23,13 +23,21 @@ pub(crate) struct Arguments {
     #[arg(help_heading = help::OUTPUT_OPTIONS)]
     pub(crate) format: Format,
     /// Do not ask before a step that can't be undone
-    #[arg(long, global = true, env = "RONDEL_YES", value_parser = BoolishValueParser::new())]
+    #[arg(long, global = true, env = "RONDEL_YES", value_parser = parse_yes)]
     #[arg(help_heading = help::OUTPUT_OPTIONS)]
     pub(crate) yes: bool,
     #[command(subcommand)]
     pub(crate) command: Command,
     #[arg(skip)]
     pub(crate) effect: CommandEffect,
+}
+
+fn parse_yes(text: &str) -> Result<bool, &'static str> {
+    match text.to_ascii_lowercase().as_str() {
+        "1" | "true" | "y" | "yes" | "on" => Ok(true),
+        "0" | "false" | "n" | "no" | "off" => Ok(false),
+        _ => Err("set RONDEL_YES to 1 or 0"),
+    }
 }
 
 const AFTER_HELP: &str = "Environment: RONDEL_URL names nodes by their URLs, and RONDEL_PROFILE a profile. \

@@ -8,6 +8,7 @@ use crate::{
     failure::{Kind, failure_of},
     output::Output,
 };
+use console::Term;
 use nix::{
     poll::{PollFd, PollFlags, PollTimeout, poll},
     unistd::{getpgrp, getpid, getppid, getsid, tcgetpgrp},
@@ -53,14 +54,17 @@ const TYPED_AT_VARIABLE: &str = "RONDEL_SHELL_PID";
 /// Whether this command runs in the foreground of a terminal, and comes from the prompt of a shell.
 fn is_typed() -> bool {
     let is_in_foreground = tcgetpgrp(io::stdin()) == Ok(getpgrp()) && io::stderr().is_terminal();
+    // A terminal that `ssh -tt` or `script` feeds from a pipe has no window.
+    let has_window = Term::stderr().size_checked().is_some();
     let is_typed_at_rondel = env::var(TYPED_AT_VARIABLE).is_ok_and(|pid| pid == getppid().to_string());
     // A shell's job leads a process group, in the shell's session.
     let is_job = getpgrp() == getpid() && getsid(None) != Ok(getpid());
+    let is_from_prompt = is_typed_at_rondel || is_job && is_child_of_interactive_shell().unwrap_or(false);
 
-    is_in_foreground && (is_typed_at_rondel || is_job && is_child_of_interactive_shell().unwrap_or(false))
+    is_in_foreground && has_window && is_from_prompt
 }
 
-/// Whether the terminal has unread input, such as the next line of a script that is piped into `ssh -tt`.
+/// Whether the terminal has unread input, such as the next line of a pasted script.
 fn has_waiting_input() -> bool {
     let stdin = io::stdin();
     poll(&mut [PollFd::new(stdin.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO) != Ok(0)

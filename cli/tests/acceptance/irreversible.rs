@@ -63,6 +63,8 @@ fn a_command_that_may_come_from_a_script_warns_and_goes_on() {
         "bash --norc -i script".to_owned(),
         "bash wrapper".to_owned(),
         "bash --norc < piped".to_owned(),
+        // As after `echo COMMANDS | ssh -tt HOST`.
+        format!("stty rows 0 cols 0; {ERASE}; stty rows 24 cols 1000"),
     ] {
         dev.load("carts", 3);
         bash.type_text(&format!("{line}\n"));

@@ -40,7 +40,9 @@ pub(super) fn explain(error: NodeError) -> anyhow::Error {
             StartError::StoreFailed(_) | StartError::Store(OpenError::Io { .. }) => "free disk space or fix the \
                 disk, and restart the node".into(),
             StartError::DataDir(ref error) if error.is_unmounted() => {
-                "to create the node without that disk, set node.check_mounts=false".into()
+                "mount the disk, and start the node again; only for a new, empty node without that disk, set \
+                 node.check_mounts=false"
+                    .into()
             }
             // The other messages include their own advice.
             _ => return error.into(),
