@@ -189,6 +189,15 @@ class Login(pydantic.BaseModel):
     token: pydantic.SecretStr | None = pydantic.Field(default=None, alias="apiToken")
 
 
+class NamedNote(PydanticNote):
+    name: str | None = None
+
+
+class Folder(pydantic.BaseModel):
+    declared: PydanticNote | None = None
+    whole: list[pydantic.SerializeAsAny[PydanticNote]] = []
+
+
 class Keyring(pydantic.BaseModel):
     keys: list[pydantic.SecretBytes] = []
     tokens: set[pydantic.SecretStr] = set()
@@ -239,6 +248,12 @@ def test_a_conversion_in_a_free_form_field_is_stored_with_a_warning(
         (Visit, Visit(at=AT), '{"at":"2027-01-01T12:00:00+00:00"}'),
         (Cipher, Cipher(secret=pydantic.SecretStr("abc")), '{"secret":"cba"}'),
         (list[Line], [DiscountedLine("tea")], '[{"item":"tea","count":1,"discount":5}]'),
+        (Folder, Folder(declared=NamedNote(note=1)), '{"declared":{"note":1},"whole":[]}'),
+        (
+            Folder,
+            Folder(whole=[NamedNote(note=1, name="a")]),
+            '{"declared":null,"whole":[{"note":1,"name":"a"}]}',
+        ),
         (date, "2031-05-01", '"2031-05-01"'),
     ],
 )
@@ -259,6 +274,7 @@ def test_a_value_that_its_model_converts_is_stored_with_a_warning(
         (PydanticNote(note=pydantic.RootModel(pydantic.SecretStr("t"))), "value.note"),
         (Keyring(keys=[pydantic.SecretBytes(b"k")]), "value.keys[*]"),
         (Keyring(tokens={pydantic.SecretStr("a"), pydantic.SecretStr("b")}), "value.tokens[*]"),
+        (Folder(declared=NamedNote(note=1, name="a")), "value.declared.name"),
         (AttrsSession("t"), "value._token"),
     ],
 )

@@ -4,8 +4,8 @@ A loss makes the write fail, so a difference counts as a conversion unless it is
 """
 
 from collections import deque
-from collections.abc import Iterator, Mapping
-from typing import Any
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, get_args
 
 from ._round_trip import ABSENT, fields_of, first_difference, step_to
 
@@ -58,22 +58,31 @@ def _losses_of_fields(given: Any, read: Any, path: str, *, in_pydantic: bool) ->
         alias = getattr(declaration, "serialization_alias", None)
         read_field = read_fields.get(name, read_fields.get(alias, ABSENT))
         field_path = path + step_to(given, name)
+        default = getattr(declaration, "default", None)
 
         if name in read_fields and hasattr(read, "model_fields_set"):
             # The read has fallen back on the default.
             is_dropped = name not in read.model_fields_set
         elif getattr(declaration, "exclude", False) or _is_private_in_attrs(given, name):
             # Where the read is a dict, omitting an empty field or its default loses nothing.
-            default = getattr(declaration, "default", None)
             is_dropped = name in read_fields or (bool(field) and field != default)
         else:
-            is_dropped = is_declared and read_field is ABSENT
+            is_dropped = is_declared and read_field is ABSENT and first_difference(field, default) is not None
 
         if not is_dropped:
-            is_nested = in_pydantic or hasattr(given, "model_dump")
+            annotations = [declaration.annotation, *declaration.metadata] if declaration else []
+            is_nested = (in_pydantic or hasattr(given, "model_dump")) and not _stores_subclasses(annotations)
             yield from losses(field, read_field, field_path, in_pydantic=is_nested)
         elif first_difference(field, read_field):
             yield field_path
+
+
+def _stores_subclasses(annotations: Iterable[Any]) -> bool:
+    """Whether pydantic stores all fields of a subclass here."""
+    return any(
+        type(annotation).__name__ == "SerializeAsAny" or _stores_subclasses(get_args(annotation))
+        for annotation in annotations
+    )
 
 
 def _is_private_in_attrs(model: Any, name: str) -> bool:
