@@ -3,6 +3,7 @@
 use crate::git::{commit_all, git};
 use std::{
     fs::{self, File},
+    os::unix::fs::symlink,
     path::{Path, PathBuf},
     process::Command,
     time::SystemTime,
@@ -38,6 +39,37 @@ fn changed_content_is_compiled_although_its_size_is_the_same_and_its_time_is_old
     assert_eq!(run_with(&program("two")).stdout, "two");
     assert_eq!(run_with("does not compile").code, Some(101));
     assert_eq!(run_with(&program("one")).stdout, "one");
+}
+
+#[test]
+fn a_retargeted_link_is_compiled_and_a_directory_can_replace_a_file() {
+    let machine = Machine::new();
+    let clone = machine.clone_project("clone");
+    let main = clone.join("src/main.rs");
+    for word in ["two", "six"] {
+        fs::write(clone.join("src").join(word), program(word)).unwrap();
+    }
+
+    for word in ["two", "six"] {
+        fs::remove_file(&main).unwrap();
+        symlink(word, &main).unwrap();
+        assert_eq!(machine.run(&clone, BUILD_AND_RUN).stdout, word);
+    }
+
+    fs::remove_file(&main).unwrap();
+    fs::create_dir(&main).unwrap();
+    fs::write(main.join("inner"), "text").unwrap();
+    assert_eq!(machine.run(&clone, "cat src/main.rs/inner").stdout, "text");
+}
+
+#[test]
+fn a_run_keeps_the_lock_until_its_command_ends_although_it_gets_a_signal() {
+    let machine = Machine::new();
+    let script = "kill $PPID; flock --wait 1 ../lock true || printf locked";
+
+    let run = machine.run(&machine.clone_project("clone"), script);
+    assert_eq!(run.stdout, "locked");
+    assert_eq!(run.code, Some(143));
 }
 
 #[test]
