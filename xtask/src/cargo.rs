@@ -94,7 +94,13 @@ pub async fn wait_within(command: Command, within: Duration, ends: &mut Ends) ->
     #[expect(clippy::disallowed_methods, reason = "a development task runs in the real world")]
     let too_late = tokio::time::sleep(within);
     let why = tokio::select! {
-        ended = child.wait() => return judge(&shown, ended.context("cannot await it")?),
+        ended = child.wait() => {
+            let outcome = judge(&shown, ended.context("cannot await it")?);
+            if outcome.is_err() && is_signalled_soon(ends).await {
+                return Err(Stopped::Interrupted).with_context(|| format!("`{shown}` was ended"));
+            }
+            return outcome;
+        }
         () = too_late => Stopped::TimedOut(within),
         () = ends.next() => Stopped::Interrupted,
     };
@@ -106,6 +112,12 @@ pub async fn wait_within(command: Command, within: Duration, ends: &mut Ends) ->
     let _ = killpg(group, Signal::SIGKILL);
     child.wait().await.context("cannot await what was killed")?;
     Err(why).with_context(|| format!("`{shown}` was killed"))
+}
+
+/// A shutdown signals all processes in any order, so a command may end by it before this task knows.
+async fn is_signalled_soon(ends: &mut Ends) -> bool {
+    #[expect(clippy::disallowed_methods, reason = "a development task runs in the real world")]
+    tokio::time::timeout(Duration::from_millis(500), ends.next()).await.is_ok()
 }
 
 fn judge(shown: &str, status: ExitStatus) -> anyhow::Result<()> {

@@ -69,6 +69,13 @@ impl SoakRecord {
         self.begun = None;
     }
 
+    /// Records that a step needs the internet, unless it has a result on this commit.
+    pub(super) fn skip_offline(&mut self, step: &str) {
+        if self.verdict(step).is_none() {
+            self.set(step, Verdict::NeedsInternet);
+        }
+    }
+
     /// Returns the steps to run, with those last that have passed on an earlier commit.
     ///
     /// A step that has failed on this commit runs only if `only` selects it. An unasked retry could hide a rare fault.
@@ -157,7 +164,7 @@ mod tests {
         record.plan(["good", "bad", "online", "new"].map(str::to_owned).into());
         record.set("good", Verdict::Passed);
         record.set("bad", Verdict::Failed);
-        record.set("online", Verdict::NeedsInternet);
+        record.skip_offline("online");
         record
     }
 
@@ -189,6 +196,7 @@ mod tests {
         assert_eq!(record.summary(), "on one: 1 passed, 1 failed, 1 not run without the internet, 1 to do");
 
         record.set("new", Verdict::Passed);
+        record.skip_offline("bad");
         assert_eq!(record.check_complete("").unwrap_err().to_string(), "failed: bad");
 
         record.set("bad", Verdict::Passed);

@@ -38,7 +38,7 @@ pub(super) fn run(home: &SoakHome, options: &Options) -> anyhow::Result<()> {
 
         if !options.online && offline_skips.contains(&name.as_str()) {
             println!("\n=== {name}\nnot run: it needs the internet, and --online");
-            record.set(&name, Verdict::NeedsInternet);
+            record.skip_offline(&name);
             record.save(&home.record())?;
             continue;
         }
