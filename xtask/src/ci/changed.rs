@@ -18,6 +18,9 @@ use xtask::cargo::root;
 /// The steps of CI that test all packages. This command replaces them with steps for the affected packages.
 const REPLACED_STEPS: [&str; 3] = ["tests", "doctests", "programs"];
 
+/// The first step. It ends with the first executable that fails.
+const NEAREST_TESTS: &str = "nearest-tests";
+
 /// Checks the difference between the working tree and its last commit in common with `base`.
 pub(super) fn run(base: &str, skipped: &[String]) -> anyhow::Result<()> {
     let root = root()?;
@@ -39,7 +42,7 @@ pub(super) fn run(base: &str, skipped: &[String]) -> anyhow::Result<()> {
 
     // A fault that these tests find should not wait for the build of everything above them.
     let mut runner = Runner::new()?;
-    let nearest = test_step("nearest-tests", &tested, is_nearest)?;
+    let nearest = test_step(NEAREST_TESTS, &tested, is_nearest)?;
     if !runner.stage(Vec::from_iter(nearest), STEP_TIMEOUT)? {
         return conclude(&mut runner);
     }
@@ -88,7 +91,8 @@ fn test_step(
     // Selecting the binary gives all dependencies the features of the shared build. The flags keep it from being built.
     names.insert(BINARY_PACKAGE);
     let mut command = test_build::cargo_test_of(names)?;
-    command.arg("--no-fail-fast").args(flags).arg("--").args(slow_tests::skip_arguments());
+    command.args((name != NEAREST_TESTS).then_some("--no-fail-fast"));
+    command.args(flags).arg("--").args(slow_tests::skip_arguments());
     Ok(Some(Step::new(name, command)))
 }
 

@@ -17,7 +17,7 @@ const AFFECT_EVERYTHING: [&str; 9] = [
 ];
 
 /// Folders that lie in a package, and are no input of its build.
-const OUTSIDE_THE_BUILD: [&str; 9] = [
+const OUTSIDE_THE_BUILD: [&str; 10] = [
     "client/python/",
     "client/typescript/",
     "xtask/kubernetes/",
@@ -25,6 +25,7 @@ const OUTSIDE_THE_BUILD: [&str; 9] = [
     "xtask/mutants/",
     "xtask/netns/",
     "xtask/openapi",
+    "xtask/packages/",
     "xtask/site/",
     "xtask/web/",
 ];
