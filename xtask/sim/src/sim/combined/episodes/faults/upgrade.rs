@@ -1,4 +1,4 @@
-//! The episode in which the [application](crate::sim::combined::application) is upgraded node by node, under faults.
+//! The episode in which the [application] is upgraded node by node, under faults.
 //!
 //! One node is rolled back on the way. Clients of both releases deposit and mail slips throughout, and query the index.
 

@@ -50,7 +50,7 @@ impl Journal {
         cx.node().env().random_u64()
     }
 
-    /// Returns the earlier [`Self::head`].
+    /// Returns the earlier `head`.
     #[call(1)]
     pub(super) fn append(&mut self, append: Append, cx: &mut Turn<Self>) -> Option<(u64, u64)> {
         let previous = self.head();
