@@ -22,12 +22,18 @@ NAMES = {
 }
 # The share of requests that name existing data. Random names would nearly all end in 404.
 STEERED = 0.75
+TIMEOUT_MIN_MS = 10_000
 
 
 @schemathesis.hook
 def before_call(_context: HookContext, case: Case, **_options: Any) -> None:
     if case.path.endswith("/next") and isinstance(case.body, dict) and "wait_ms" in case.body:
         case.body["wait_ms"] = 1
+
+    # A listing that times out midway breaks off, so with a short timeout the machine's load would decide.
+    timeout = str(case.query.get("timeout"))
+    if timeout.isascii() and timeout.isdigit() and 0 < int(timeout) < TIMEOUT_MIN_MS:
+        case.query["timeout"] = TIMEOUT_MIN_MS
 
     # Seeded by the request, so that a failure repeats while it is shrunk.
     choices = random.Random(ascii((case.path, case.path_parameters, case.query, case.body)))
