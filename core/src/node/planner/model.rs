@@ -3,12 +3,12 @@
 //! Members die, nodes join, namesakes take places, handoff advances and an operator acts. Two nodes each believe that they
 //! decide, and either may pause between its draft and its commit. Timers are absent, since a wrong clock can make any change due.
 
-use super::{ClusterDescription, MemberChange, MemberDescription, PlanObstacle, draft};
+use super::{ClusterDescription, MemberChange, MemberDescription, PlanObstacle, UnsafeStopError, draft};
 use crate::{
     caspaxos::Quorums,
     consensus::{
-        AnyDelta, Change, ChangeId, DecidedState, Delta, FORMAT_OF_FINALIZE, Member, MemberStatus, Stage,
-        Step, StepKind, TakePlace, Wish,
+        AnyDelta, Change, ChangeId, DecidedState, Delta, FORMAT_OF_FINALIZE, Member, MemberStatus, Presence,
+        Stage, Step, StepKind, TakePlace, Wish,
         fixtures::{genesis, member},
     },
     membership::planning,
@@ -293,6 +293,23 @@ fn a_node_that_has_joined_replaces_a_dead_member() {
     assert_eq!(world.ending(), Ending::Waits("too few nodes".into()));
     assert_eq!(world.joined("a").ending(), Ending::Waits("zone".into()));
     assert_eq!(world.joined("c").ending(), Ending::Whole);
+}
+
+#[test]
+fn a_voter_that_is_needed_until_others_get_their_votes_is_told_to_wait() {
+    let voter = member(1).node;
+    let verdict = |world: &World| world.describe().may_stop(voter, true);
+    assert_eq!(verdict(&World::new(&["a"; 2])), Err(UnsafeStopError::NoRedundancy));
+
+    let world = World::new(&["a"; 3]);
+    assert_eq!(world.state.voters.len(), 1);
+    assert_eq!(verdict(&world), Err(UnsafeStopError::NotYet(vec!["the set of voters is changing".into()])));
+
+    let added = world.state.better_voters(|_| Presence::Here);
+    assert_eq!(
+        verdict(&world.after(&Vec::from_iter(added.into_iter().map(AnyDelta::from))).unwrap()),
+        Ok(())
+    );
 }
 
 #[test]

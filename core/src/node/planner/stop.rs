@@ -3,6 +3,7 @@
 use super::ClusterDescription;
 use crate::{
     caspaxos::Quorums,
+    consensus::Presence,
     node::{REPLICAS_DEFAULT, ReplicaFault},
     ring::{PartitionSlots, Phase, SlotEntry},
 };
@@ -96,6 +97,11 @@ impl StopCheck<'_> {
             if self.remains(voter) && abstains(voter) {
                 self.causes.insert(format!("{} does not vote yet", cluster.name_of(voter)));
             }
+        }
+
+        // A new member gets its vote some time after its slots, so waiting helps.
+        if !cluster.state.better_voters(|_| Presence::Here).is_empty() {
+            self.causes.insert("the set of voters is changing".to_owned());
         }
     }
 
