@@ -80,6 +80,12 @@ pub(super) fn fixed() -> [(&'static str, Value, &'static str); 2] {
 }
 
 impl Props {
+    /// Returns the names of the properties that can be set.
+    #[doc(hidden)]
+    pub fn names() -> impl Iterator<Item = &'static str> {
+        PROPERTIES.iter().map(|property| property.name).chain([super::SEARCH_INDEX])
+    }
+
     /// Returns all properties by name, in Riak's format.
     #[must_use]
     pub fn to_json(&self) -> Map<String, Value> {

@@ -39,6 +39,12 @@ impl AdminClient {
         path: &str,
         chunks: impl Iterator<Item = io::Result<Bytes>>,
     ) -> Result<Answer, AdminError> {
+        if self.transport.is_some() {
+            let chunks: Vec<Bytes> =
+                chunks.collect::<io::Result<_>>().map_err(|it| AdminError::Sink(it.into()))?;
+            return self.post_bytes(address, path, chunks.concat().into()).await;
+        }
+
         let timeout = self.timeout.max(RESTORE_TIMEOUT);
         let timed_out = || AdminError::Timeout { address: address.into(), timeout };
         // The body can't be repeated, so another request finds out whether it must go to the local socket.

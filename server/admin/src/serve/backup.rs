@@ -61,6 +61,7 @@ pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
 
 /// Returns the routes without authorization, and without those that write to S3 buckets. It is for simulations.
 #[doc(hidden)]
+#[deprecated(since = "0.1.7", note = "use `simulated_router`")]
 pub fn unguarded_backup_router(backups: Backups) -> Router {
     let router = routes().fold(Router::new(), |router, (path, methods)| router.route(path, methods.0));
     router.with_state(BackupSource(Arc::new(move || Ok(backups.clone()))))

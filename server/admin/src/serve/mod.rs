@@ -59,9 +59,12 @@ mod vitals;
 mod warnings;
 
 #[doc(hidden)]
+#[expect(deprecated, reason = "released paths stay")]
 pub use backup::unguarded_backup_router;
 pub use data::ListingPolicy;
 pub use key_file::{KeyFile, KeyFileError};
 pub use logs::LogFilter;
+#[doc(hidden)]
+pub use server::simulated_router;
 pub use server::{AdminServer, StartedNode};
 pub use status_rpc::{StatusCache, StatusVnode};

@@ -248,7 +248,11 @@ impl NodeAdmin {
         env.worker("hint-rates")
             .spawn((self.rates.clone(), cluster.clone()), |(rates, cluster)| rates.keep(cluster));
         env.spawn("settings", settings::warn(node.configured.clone(), cluster.clone(), client.clone()));
+        self.attach(node);
+    }
 
+    /// Enables the routes that need the node.
+    pub(super) fn attach(&self, node: AttachedNode) {
         // A process attaches one node. If it attaches a second by mistake, the first one stays.
         let _ = self.attached.set(node);
     }

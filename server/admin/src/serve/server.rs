@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{api::peers::PeerState, rules::LINK_LAG_MAX_S_DEFAULT};
 use axum::{Router, extract::connect_info::Connected, middleware::from_fn_with_state, serve::IncomingStream};
-use metrics_exporter_prometheus::PrometheusRecorder;
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use rondel_core::{
     Cluster,
     env::{Env, Listener},
@@ -136,25 +136,7 @@ impl AdminServer {
         let authorizer = Authorizer::new(env, security_required);
         let s3_policy = Arc::new(OnceLock::new());
         let log_filter = NodeFilter::default();
-        let routes = admin::router(&authorizer, node.clone())
-            .merge(cluster::router(&authorizer, node.clone()))
-            .merge(bucket_types::router(&authorizer, node.clone()))
-            .merge(data::router(&authorizer, node.clone(), s3_policy.clone()))
-            .merge(delegations::router(&authorizer, node.clone()))
-            .merge(discovery::router(&authorizer, node.clone()))
-            .merge(feeds::router(&authorizer, node.clone()))
-            .merge(hooks::router(&authorizer, node.clone()))
-            .merge(jobs::router(&authorizer, node.clone()))
-            .merge(logs::router(&authorizer, node.clone(), log_filter.clone()))
-            .merge(search::router(&authorizer, node.clone()))
-            .merge(s3::router(&authorizer, node.clone()))
-            .merge(dynamodb::router(&authorizer, node.clone()))
-            .merge(quotas::router(&authorizer, node.clone()))
-            .merge(security::router(&authorizer, node.clone()))
-            .merge(backup::router(&authorizer, node.clone()))
-            .merge(last_backup::router(&authorizer, node.clone()))
-            .merge(links::router(&authorizer, node.clone()))
-            .layer(from_fn_with_state(node.clone(), downgrades::warn));
+        let routes = routes(&authorizer, &node, &s3_policy, &log_filter);
         let (stop, stopped) = watch::channel(false);
         let listener = AdminListener::new(env, listener, tls);
         env.worker("admin-listener").spawn_essential(serve_admin(listener, routes.clone(), stopped));
@@ -220,6 +202,54 @@ impl AdminServer {
         let node = self.node.clone();
         Arc::new(move || node.metrics())
     }
+}
+
+fn routes(
+    authorizer: &Authorizer,
+    node: &Arc<NodeAdmin>,
+    s3_policy: &Arc<OnceLock<ListingPolicy>>,
+    log_filter: &NodeFilter,
+) -> Router {
+    admin::router(authorizer, node.clone())
+        .merge(cluster::router(authorizer, node.clone()))
+        .merge(bucket_types::router(authorizer, node.clone()))
+        .merge(data::router(authorizer, node.clone(), s3_policy.clone()))
+        .merge(delegations::router(authorizer, node.clone()))
+        .merge(discovery::router(authorizer, node.clone()))
+        .merge(feeds::router(authorizer, node.clone()))
+        .merge(hooks::router(authorizer, node.clone()))
+        .merge(jobs::router(authorizer, node.clone()))
+        .merge(logs::router(authorizer, node.clone(), log_filter.clone()))
+        .merge(search::router(authorizer, node.clone()))
+        .merge(s3::router(authorizer, node.clone()))
+        .merge(dynamodb::router(authorizer, node.clone()))
+        .merge(quotas::router(authorizer, node.clone()))
+        .merge(security::router(authorizer, node.clone()))
+        .merge(backup::router(authorizer, node.clone()))
+        .merge(last_backup::router(authorizer, node.clone()))
+        .merge(links::router(authorizer, node.clone()))
+        .layer(from_fn_with_state(node.clone(), downgrades::warn))
+}
+
+/// Returns all routes of a started node, without a socket and without the workers that observe its machine. It is for
+/// simulations. The node must have a [`StatusVnode`](super::StatusVnode).
+#[doc(hidden)]
+pub fn simulated_router(services: Arc<NodeServices>) -> Router {
+    let env = services.cluster.env();
+    let (_, phase) = watch::channel(StartPhase::default());
+    let recorder = Arc::new(PrometheusBuilder::new().build_recorder());
+    let node = Arc::new(NodeAdmin::new(env, phase, recorder));
+
+    let authorizer = Authorizer::new(env, false);
+    authorizer.guard_with(services.guard.clone(), services.spool.clone());
+    node.attach(AttachedNode {
+        services,
+        configured: Vec::new(),
+        commit: None,
+        key_file: None,
+        delegations: None,
+    });
+    routes(&authorizer, &node, &Arc::default(), &NodeFilter::default())
 }
 
 async fn serve_admin<L>(listener: L, resources: Router, stopped: watch::Receiver<bool>)
