@@ -17,7 +17,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[command(bin_name = "cargo xtask", disable_help_subcommand = true)]
 enum Task {
     /// Simulate clusters of the key-value store under faults
-    Sim(sim::Options),
+    Sim(Box<sim::Options>),
     /// Fuzz the decoders and a running node
     Fuzz(fuzz::Options),
 }

@@ -20,12 +20,13 @@ use clap::Args;
 use std::{ops::Range, process::Command, time::Duration};
 use xtask::cargo::{cargo, root};
 
-/// The seeds of each kind for every change, and with `--full`. The single seeds follow those of [`test::SEEDS`].
+/// The seeds of each kind for every change, and with `--full`. The single seeds follow those of [`test::SEEDS`]. Forty combined
+/// seeds draw every action between them.
 const SEEDS: [(Kind, u64, u64); 7] = [
     (Kind::Single, 0, 20),
     (Kind::Pairs, 1, 6),
     (Kind::Links, 1, 6),
-    (Kind::Combined, 1, 6),
+    (Kind::Combined, 40, 70),
     (Kind::Strong, 2, 10),
     (Kind::Vnodes, 2, 10),
     (Kind::Automation, 1, 10),

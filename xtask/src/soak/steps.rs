@@ -17,11 +17,15 @@ const SWEEPS: [(Kind, u64, u64); 7] = [
     (Kind::Single, SINGLE_SEEDS, 100),
     (Kind::Pairs, 408, 68),
     (Kind::Links, 100, 20),
-    (Kind::Combined, 300, 50),
+    (Kind::Combined, 1_000, 100),
     (Kind::Strong, 500, 100),
     (Kind::Vnodes, 300, 100),
     (Kind::Automation, 300, 100),
 ];
+
+/// The scripts with oracles of their own, which only one combined seed in a hundred draws. Each group gets a sweep.
+const SCRIPTS: [&str; 4] = ["cuts,wrong-clocks", "starve,folding", "failover,rewind-all", "flood"];
+const SCRIPT_SEEDS: u64 = 50;
 
 /// The release from which a cluster is upgraded.
 const PREVIOUS_RELEASE: &str = "0e67a07";
@@ -101,6 +105,11 @@ fn computing_steps(settings: &StepSettings) -> anyhow::Result<Vec<Step>> {
             sweep.arg("--keep").arg(&settings.schedules);
             steps.push(Step::new(format!("seeds-{}-{start}", kind.name()), sweep));
         }
+    }
+    for scripts in SCRIPTS {
+        let mut sweep = optimized_sim(&Kind::Combined.sweep(first_seed..first_seed + SCRIPT_SEEDS))?;
+        sweep.args(["--actions", scripts, "--keep"]).arg(&settings.schedules);
+        steps.push(Step::new(format!("seeds-script-{}", scripts.replace(',', "-")), sweep));
     }
     Ok(steps)
 }

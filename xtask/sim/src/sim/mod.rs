@@ -14,12 +14,13 @@ mod replay;
 mod ring;
 mod run;
 mod scale;
+mod shrink;
 mod sweep;
 mod tally;
 mod theme;
 
 use anyhow::{Context, bail};
-use clap::{Args, ValueEnum};
+use clap::Args;
 use plan::Plan;
 use replay::{Replay, trace_line};
 use run::Report;
@@ -30,7 +31,7 @@ use std::{
 
 /// A sweep stops after this many failures.
 const FAILURES_MAX: usize = 5;
-/// A combined sweep of this many seeds must judge every property of time.
+/// A sweep of this many seeds with wrong clocks must judge every property of time.
 const JUDGING_RUNS_MIN: u64 = 20;
 
 /// What to simulate.
@@ -42,10 +43,10 @@ pub(crate) struct Options {
     /// Write every event of that seed to a file
     #[arg(long, requires = "seed")]
     log: Option<PathBuf>,
-    /// Play these faults instead of those that the seed draws
+    /// Play the schedule in this file instead of the one that the seed draws
     #[arg(long, requires = "seed")]
     schedule: Option<PathBuf>,
-    /// Leave out faults for as long as the seed still fails
+    /// Leave out parts of the schedule for as long as the seed fails in the same way
     #[arg(long, requires = "seed")]
     shrink: bool,
     /// Print every operation of the clients
@@ -69,15 +70,14 @@ pub(crate) struct Options {
     /// In each run there are several clusters, with links between them
     #[arg(long, conflicts_with = "pairs")]
     links: bool,
-    /// Each run uses all services together, under faults and operator procedures
+    /// Each run draws some faults, commands and kinds of data of the whole product, and overlaps them
     #[arg(long, alias = "recovery", conflicts_with_all = ["pairs", "links"])]
     combined: bool,
-    /// Play these episodes instead of those that the seed draws
-    #[arg(long, requires = "combined", value_delimiter = ',')]
-    episodes: Vec<combined::Episode>,
-    /// Give every run a versioned S3 bucket with encryption, object lock, events and replication
-    #[arg(long, requires = "combined")]
-    archive: bool,
+    #[command(flatten)]
+    selection: combined::Selection,
+    /// List the pairs of actions and data that never overlapped
+    #[arg(long, requires = "combined", conflicts_with = "seed")]
+    reach: bool,
     /// Each run checks that registers are linearizable
     #[arg(long, conflicts_with_all = ["pairs", "links", "combined"])]
     strong: bool,
@@ -108,16 +108,16 @@ pub(crate) struct Options {
 
 impl Options {
     /// Returns the plan of a seed.
-    fn draw(&self, seed: u64) -> Plan {
-        match (self.pairs, self.links, self.combined) {
+    fn draw(&self, seed: u64) -> anyhow::Result<Plan> {
+        Ok(match (self.pairs, self.links, self.combined) {
             (true, ..) => pairs::draw(seed),
             (_, true, _) => combined::draw_links(seed),
-            (.., true) => combined::draw(seed, &self.episodes, self.archive),
+            (.., true) => combined::draw(seed, &self.selection)?,
             _ if self.strong => combined::draw_registers(seed),
             _ if self.vnodes => combined::draw_vnodes(seed),
             _ if self.automation => combined::draw_automation(seed),
             _ => Plan::draw(seed),
-        }
+        })
     }
 
     /// The flag that selects this kind of run, without its dashes.
@@ -136,9 +136,7 @@ impl Options {
     /// The flags that, with a seed, define a run.
     fn flags(&self) -> Vec<String> {
         let mut flags = Vec::from_iter(self.kind().map(|kind| format!("--{kind}")));
-        flags.extend(self.archive.then(|| "--archive".to_owned()));
-        let episodes = self.episodes.iter().filter_map(ValueEnum::to_possible_value);
-        flags.extend(episodes.map(|episode| format!("--episodes={}", episode.get_name())));
+        flags.extend(self.selection.flags());
         flags
     }
 }
@@ -162,13 +160,13 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 fn one(options: &Options, seed: u64) -> anyhow::Result<()> {
-    let mut plan = options.draw(seed);
+    let mut plan = options.draw(seed)?;
     if let Some(path) = &options.schedule {
         let text = fs::read_to_string(path).with_context(|| format!("can't read {}", path.display()))?;
-        plan.schedule = text.parse()?;
+        plan = plan.with_schedule(&text)?;
     }
     let writer = options.log.as_deref().map(log::to_file).transpose()?;
-    println!("{plan}\n{}", plan.schedule);
+    println!("{plan}\n{}", plan.schedule_text());
     let timed = sweep::timed(&plan, writer);
     if options.operations {
         timed.report.course.operations.iter().for_each(|operation| println!("{operation}"));
@@ -185,6 +183,9 @@ fn one(options: &Options, seed: u64) -> anyhow::Result<()> {
         println!("{}", timed.report.course.judged);
         println!("{}", timed.report.course.time_counts);
         println!("{}", timed.report.course.attempts);
+        let mut reach = combined::SweepReach::default();
+        reach.add(seed, &timed.report.course.reach);
+        println!("{reach}");
     }
     for [one, other] in &timed.report.course.met {
         println!("{one} and {other} have overlapped");
@@ -194,7 +195,9 @@ fn one(options: &Options, seed: u64) -> anyhow::Result<()> {
     }
     explain(&plan, &timed.report, options);
     if options.shrink {
-        shrink(plan);
+        let (plan, report) = shrink::shrink(plan, timed.report);
+        println!("\nit still fails with only this schedule:\n{}", plan.schedule_text());
+        report.violations.iter().take(8).for_each(|violation| println!("  {violation}"));
     }
     bail!("seed {seed} fails")
 }
@@ -213,7 +216,7 @@ fn many(options: &Options) -> anyhow::Result<()> {
     };
     let last_seed = options.from.wrapping_add(runs.saturating_sub(1));
     let replay = options.replay.then(|| Replay::start(last_seed, &options.flags())).transpose()?;
-    let swept = sweep::sweep(&limits, &|progress| println!("{progress}"));
+    let swept = sweep::sweep(&limits, &|progress| println!("{progress}"))?;
     let replayed = replay.map_or(Ok(()), |replay| replay.finish(swept.last_trace_hash.as_ref()));
 
     println!("{swept}");
@@ -224,6 +227,9 @@ fn many(options: &Options) -> anyhow::Result<()> {
         println!("{}", swept.judged);
         println!("{}", swept.time_counts);
         println!("{}", swept.attempts);
+        println!("{}", swept.reach);
+        swept.reach.gaps().filter(|_| options.reach).for_each(|gap| println!("{gap}"));
+        println!("{}", swept.density());
     }
     swept.costs().for_each(|cost| println!("{cost}"));
     if !swept.met.is_empty() {
@@ -232,7 +238,7 @@ fn many(options: &Options) -> anyhow::Result<()> {
     for (plan, report) in &swept.failed {
         explain(plan, report, options);
         if let Some(folder) = &options.keep {
-            println!("  its faults are in {}", keep(plan, options.kind(), folder)?.display());
+            println!("  its schedule is in {}", keep(plan, options.kind(), folder)?.display());
         }
         let again = run::run(plan, None);
         if again.trace_hash != report.trace_hash {
@@ -243,7 +249,7 @@ fn many(options: &Options) -> anyhow::Result<()> {
         bail!("{} of {} seeds fail", swept.failed.len(), swept.runs);
     }
 
-    let must_judge_all = options.combined && swept.runs >= JUDGING_RUNS_MIN;
+    let must_judge_all = options.selection.has_wrong_clocks() && swept.runs >= JUDGING_RUNS_MIN;
     if let Some(check) = swept.time_counts.unjudged().filter(|_| must_judge_all) {
         bail!("the oracle of wrong clocks has not judged {check}");
     }
@@ -253,13 +259,13 @@ fn many(options: &Options) -> anyhow::Result<()> {
 /// Writes a plan's faults to `KIND-SEED.txt` in `folder`, and returns the file's path.
 fn keep(plan: &Plan, kind: Option<&str>, folder: &Path) -> anyhow::Result<PathBuf> {
     let path = folder.join(format!("{}-{}.txt", kind.unwrap_or("single"), plan.seed));
-    let written = fs::create_dir_all(folder).and_then(|()| fs::write(&path, plan.schedule.to_string()));
+    let written = fs::create_dir_all(folder).and_then(|()| fs::write(&path, plan.schedule_text()));
     written.with_context(|| format!("can't write {}", path.display()))?;
     Ok(path)
 }
 
 fn explain(plan: &Plan, report: &Report, options: &Options) {
-    println!("\n{plan}\n{}", plan.schedule);
+    println!("\n{plan}\n{}", plan.schedule_text());
     let first: Vec<_> = report.violations.iter().take(8).collect();
     first.iter().for_each(|violation| println!("  {violation}"));
     if report.violations.len() > first.len() {
@@ -268,22 +274,6 @@ fn explain(plan: &Plan, report: &Report, options: &Options) {
     println!("  {}", trace_line(&report.trace_hash));
     let flags = options.flags().iter().fold(String::new(), |text, flag| text + " " + flag);
     println!("  again: cargo xtask sim{flags} --seed {} --log FILE", plan.seed);
-}
-
-/// Shrinks a failing plan by removing faults one at a time while it still fails.
-fn shrink(mut plan: Plan) {
-    let mut index = 0;
-    while index < plan.schedule.0.len() {
-        let shorter = Plan { schedule: plan.schedule.without(index), ..plan.clone() };
-        if run::run(&shorter, None).violations.is_empty() {
-            index += 1;
-        } else {
-            plan = shorter;
-        }
-    }
-    println!("\nit still fails with only these faults:\n{}", plan.schedule);
-    let report = run::run(&plan, None);
-    report.violations.iter().take(8).for_each(|violation| println!("  {violation}"));
 }
 
 #[cfg(test)]
@@ -297,11 +287,13 @@ mod tests {
             (Plan::draw(7), None, "single-7.txt"),
             (pairs::draw(8), Some("pairs"), "pairs-8.txt"),
             (combined::draw_links(9), Some("links"), "links-9.txt"),
+            (combined::draw(11, &<_>::default()).unwrap(), Some("combined"), "combined-11.txt"),
             (combined::draw_registers(10), Some("strong"), "strong-10.txt"),
         ] {
             let path = keep(&plan, kind, &folder.path().join("kept")).unwrap();
             assert!(path.ends_with(name), "{}", path.display());
-            assert_eq!(plan.schedule, fs::read_to_string(path).unwrap().parse().unwrap());
+            let replayed = plan.clone().with_schedule(&fs::read_to_string(path).unwrap()).unwrap();
+            assert_eq!((replayed.schedule_text(), replayed.schedule), (plan.schedule_text(), plan.schedule));
         }
     }
 }

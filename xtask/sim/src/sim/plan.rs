@@ -1,7 +1,7 @@
 //! The plan that a seed generates: cluster, network, faults and client workload.
 
 use super::{
-    combined::Scenario,
+    combined::{Scenario, SwarmPlan},
     operator::{self, Change, Kind},
     pairs::Pair,
     ring::RingChanges,
@@ -156,6 +156,32 @@ impl Plan {
         plan.data_types = plan.schedule.0.iter().all(|fault| fault.kind.destroys().is_none())
             && Rng::from_seed(seed ^ 0xDA_7A_7E_5D).chance(0.5);
         plan
+    }
+
+    /// Returns the text for `--schedule`: the faults, and in a run of the whole product also its data, limits and commands.
+    pub(crate) fn schedule_text(&self) -> String {
+        self.swarm().map_or_else(|| self.schedule.to_string(), ToString::to_string)
+    }
+
+    /// Replaces what [`Plan::schedule_text`] describes.
+    pub(crate) fn with_schedule(self, text: &str) -> anyhow::Result<Self> {
+        let Some(drawn) = self.swarm() else { return Ok(Self { schedule: text.parse()?, ..self }) };
+        let mut swarm: SwarmPlan = text.parse()?;
+        swarm.fails_on.clone_from(&drawn.fails_on);
+        Ok(swarm.into_plan(self.seed))
+    }
+
+    /// Returns the plans that lack one part of this one's schedule.
+    pub(crate) fn simpler(&self) -> Vec<Self> {
+        let without = |index| Self { schedule: self.schedule.without(index), ..self.clone() };
+        match self.swarm() {
+            Some(swarm) => swarm.simpler().into_iter().map(|swarm| swarm.into_plan(self.seed)).collect(),
+            None => (0..self.schedule.0.len()).map(without).collect(),
+        }
+    }
+
+    fn swarm(&self) -> Option<&SwarmPlan> {
+        self.combined.as_ref()?.swarm()
     }
 
     /// Half of all clusters have three slots per partition, as their keys need. The others have more or fewer.

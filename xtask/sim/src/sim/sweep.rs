@@ -1,7 +1,7 @@
 //! Runs many seeds, on one thread per CPU.
 
 use super::{
-    combined::{AttemptCounts, JudgedCounts, TimeCounts},
+    combined::{AttemptCounts, JudgedCounts, SweepReach, TimeCounts},
     pairs::Table,
     plan::Plan,
     run::{Report, run},
@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
     fmt, fs, io,
+    panic::resume_unwind,
     sync::atomic::{AtomicU64, Ordering},
     thread,
     time::{Duration, Instant},
@@ -27,7 +28,7 @@ pub(super) struct Limits<'a> {
     /// No new run starts after this many failures.
     pub(super) failures_max: usize,
     /// Turns a seed into a plan.
-    pub(super) draw: &'a (dyn Fn(u64) -> Plan + Sync),
+    pub(super) draw: &'a (dyn Fn(u64) -> anyhow::Result<Plan> + Sync),
 }
 
 /// A run and what it cost.
@@ -62,9 +63,12 @@ pub(super) struct SweepReport {
     pub(super) judged: JudgedCounts,
     pub(super) time_counts: TimeCounts,
     pub(super) attempts: AttemptCounts,
+    pub(super) reach: SweepReach,
     operations: usize,
     done: usize,
     cost: Cost,
+    /// The CPU time of each seed.
+    cpu_times: Vec<Duration>,
     /// By the number of nodes.
     costs: BTreeMap<u32, Cost>,
 }
@@ -97,6 +101,15 @@ impl fmt::Display for Cost {
 }
 
 impl SweepReport {
+    /// How many operations were judged in a second of CPU, and what the median seed took.
+    pub(super) fn density(&self) -> String {
+        let mut times = self.cpu_times.clone();
+        times.sort();
+        let median = times.get(times.len() / 2).copied().unwrap_or_default();
+        let rate = self.operations as f64 / self.cost.cpu.as_secs_f64().max(1e-9);
+        format!("{rate:.0} operations for each second of CPU; the median seed takes {median:.1?}")
+    }
+
     /// What simulating took, for each size of cluster.
     pub(super) fn costs(&self) -> impl Iterator<Item = String> {
         self.costs.iter().map(|(nodes, cost)| format!("{} runs of {nodes} nodes: {cost}", cost.runs))
@@ -129,7 +142,10 @@ fn cpu_time() -> Duration {
 }
 
 /// Runs seed after seed.
-pub(super) fn sweep(limits: &Limits<'_>, progress: &(dyn Fn(&SweepReport) + Sync)) -> SweepReport {
+pub(super) fn sweep(
+    limits: &Limits<'_>,
+    progress: &(dyn Fn(&SweepReport) + Sync),
+) -> anyhow::Result<SweepReport> {
     #[expect(clippy::disallowed_methods, reason = "a sweep is bounded in real time")]
     let began = Instant::now();
     let (next, swept) = (AtomicU64::new(0), Mutex::new(SweepReport::default()));
@@ -142,9 +158,9 @@ pub(super) fn sweep(limits: &Limits<'_>, progress: &(dyn Fn(&SweepReport) + Sync
         while go_on() {
             let index = next.fetch_add(1, Ordering::Relaxed);
             if index >= limits.runs {
-                return;
+                break;
             }
-            let plan = (limits.draw)(limits.from.wrapping_add(index));
+            let plan = (limits.draw)(limits.from.wrapping_add(index))?;
             let timed = timed(&plan, None);
             let mut swept = swept.lock();
             if index + 1 == limits.runs {
@@ -155,16 +171,16 @@ pub(super) fn sweep(limits: &Limits<'_>, progress: &(dyn Fn(&SweepReport) + Sync
                 progress(&swept);
             }
         }
+        anyhow::Ok(())
     };
     let threads = thread::available_parallelism().map_or(1, usize::from);
     thread::scope(|scope| {
-        for _ in 0..threads {
-            scope.spawn(work);
-        }
-    });
+        let workers = Vec::from_iter((0..threads).map(|_| scope.spawn(work)));
+        workers.into_iter().try_for_each(|worker| worker.join().unwrap_or_else(|panic| resume_unwind(panic)))
+    })?;
     let mut swept = swept.into_inner();
     swept.failed.sort_by_key(|(plan, _)| plan.seed);
-    swept
+    Ok(swept)
 }
 
 impl SweepReport {
@@ -177,7 +193,9 @@ impl SweepReport {
         self.register_outcomes += report.course.register_outcomes;
         let (asked, done) = report.answers();
         (self.operations, self.done) = (self.operations + asked, self.done + done);
+        self.reach.add(plan.seed, &report.course.reach);
         self.cost.add(report.elapsed, cpu);
+        self.cpu_times.push(cpu);
         self.costs.entry(plan.shape.nodes).or_default().add(report.elapsed, cpu);
         if !report.violations.is_empty() {
             self.failed.push((plan, report));

@@ -1,41 +1,23 @@
 //! Incremental backups and rewinds, through the code of `rondel backup` and the admin routes.
 //!
-//! Backups are taken throughout every episode. At each checkpoint, the chain must hold what a full backup holds. At the end, an
+//! Backups are taken throughout every episode. At each checkpoint, the chain must hold what a full backup holds. In a script, an
 //! interrupted rewind must give the keys of an earlier backup, and its undo must bring the later ones back.
 
 use super::{
     driver::Driver,
-    node::spawn_request,
     site::{CheckResult, Site, eventually, failed, within},
 };
-use bytes::Bytes;
-use futures_util::{StreamExt as _, future::BoxFuture};
-use http_body_util::Full;
-use hyper::Request;
-use rondel_admin::{
-    client::{AdminClient, AdminError, Answer, Sink, Transport},
-    serve::unguarded_backup_router,
-};
 use rondel_backup::{
-    ApplyEvent, Cluster, CreateEvent, CreateOptions, Directory, Endpoints, KeyChange, Moment, RestoreError,
-    RewindError, RewindRequest, Selection,
+    ApplyEvent, Cluster, CreateEvent, CreateOptions, Directory, KeyChange, Moment, RestoreError, RewindError,
+    RewindRequest, Selection,
 };
-use rondel_core::{
-    env::{Env, Rng},
-    testing::Control,
-};
-use std::{cell::Cell, collections::BTreeMap, io, sync::Arc, time::Duration};
+use rondel_core::{env::Rng, testing::Control};
+use std::{cell::Cell, collections::BTreeMap, sync::Arc, time::Duration};
 use tempfile::TempDir;
-use tokio::sync::mpsc;
-use tower_service::Service as _;
 
 /// The backups during one episode, and the longest pause before each.
 const BACKUPS_PER_EPISODE: usize = 4;
 const PAUSE_MS_MAX: u64 = 15_000;
-/// The number of the operator's machine. No cluster has it.
-const OPERATOR: u32 = 97;
-/// As that of the real client.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// The keys that differ, by name.
 type Differences = BTreeMap<String, KeyChange>;
@@ -45,8 +27,6 @@ pub(super) struct Chains {
     folder: TempDir,
     directory: Directory,
     rng: Rng,
-    /// The operator's machine, which no fault reaches.
-    env: Env,
     /// The backups of the present cluster at the checkpoints so far.
     checkpoints: Vec<String>,
 }
@@ -56,13 +36,7 @@ impl Chains {
         let folder = tempfile::tempdir().map_err(failed("creating a directory"))?;
         let directory = Directory::open_or_create(&folder.path().join("backups"))
             .map_err(failed("creating a directory"))?;
-        Ok(Self {
-            folder,
-            directory,
-            rng: control.rng("chains"),
-            env: control.node_env(OPERATOR),
-            checkpoints: Vec::new(),
-        })
+        Ok(Self { folder, directory, rng: control.rng("chains"), checkpoints: Vec::new() })
     }
 
     /// Takes backups at random times until `is_over`. They may fail.
@@ -254,20 +228,8 @@ impl Chains {
         std::fs::remove_file(manifest).map_err(failed("removing a backup"))
     }
 
-    /// Returns the cluster as the command sees it, with its nodes in a random order.
     fn cluster(&mut self, site: &Arc<Site>) -> Cluster<'static> {
-        let first = self.rng.index(1 << 16);
-        let client = AdminClient::default().with_transport(Arc::new(AdminRoutes(Arc::clone(site))));
-        let env = self.env.clone();
-        let site = Arc::clone(site);
-
-        let discover = move || {
-            let mut addresses: Vec<String> = site.cluster.nodes().iter().map(ToString::to_string).collect();
-            let first = first % addresses.len().max(1);
-            addresses.rotate_left(first);
-            Ok(Endpoints { client: client.clone(), addresses })
-        };
-        Cluster::new(discover).with_env(env)
+        site.for_backup_command(&mut self.rng)
     }
 }
 
@@ -286,55 +248,4 @@ fn name_of(names: [&[u8]; 3]) -> String {
 /// Lifecycle rules and replication change S3 objects without a client.
 fn is_written_in_background(key: &str) -> bool {
     key.starts_with("s3/")
-}
-
-/// Serves the requests of the command in the processes of the nodes, whose numbers are their addresses.
-struct AdminRoutes(Arc<Site>);
-
-impl Transport for AdminRoutes {
-    fn exchange<'a>(
-        &'a self,
-        address: &'a str,
-        request: Request<Full<Bytes>>,
-        mut sink: Option<Sink<'a>>,
-    ) -> BoxFuture<'a, Result<Answer, AdminError>> {
-        let Self(site) = self;
-        let broken =
-            move |kind: io::ErrorKind| AdminError::Connect { address: address.into(), source: kind.into() };
-        Box::pin(async move {
-            let number = address.parse().ok().filter(|number| site.cluster.is_serving(*number));
-            let node = number
-                .and_then(|number| site.running(number))
-                .ok_or_else(|| broken(io::ErrorKind::ConnectionRefused))?;
-
-            let mut router = unguarded_backup_router(node.backups.clone());
-            let (sender, mut chunks) = mpsc::channel(1);
-            let (announce, status) = tokio::sync::oneshot::channel();
-            drop(spawn_request(&node.cluster, async move {
-                let Ok(response) = router.call(request).await;
-                let _ = announce.send(response.status());
-                let mut body = response.into_body().into_data_stream();
-                while let Some(Ok(chunk)) = body.next().await {
-                    sender.send(Some(chunk)).await.ok()?;
-                }
-                sender.send(None).await.ok()
-            }));
-            drop(node);
-
-            let control = &site.run.control;
-            let status = within(control, SILENCE_MAX, status).await.and_then(Result::ok);
-            let status = status.ok_or_else(|| broken(io::ErrorKind::ConnectionReset))?;
-            let mut body = Vec::new();
-            loop {
-                let chunk = within(control, SILENCE_MAX, chunks.recv()).await.flatten();
-                match (chunk.ok_or_else(|| broken(io::ErrorKind::ConnectionReset))?, &mut sink) {
-                    (None, _) => return Ok(Answer { status, body: body.into() }),
-                    (Some(chunk), Some(sink)) if status.is_success() => {
-                        sink(chunk).map_err(AdminError::Sink)?
-                    }
-                    (Some(chunk), _) => body.extend(chunk),
-                }
-            }
-        })
-    }
 }

@@ -6,6 +6,7 @@ use super::{
     ledger::{Freshness, Key, Semantics, Version, Versions, Write, WriteOutcome},
     node::Node,
     site::{CheckResult, LIVENESS_MAX, Site, eventually, within},
+    swarm::{DataKind, Evidence},
     workloads::{Failure, KEYS, Quorum, Reading, Receipt, Update, Workload, group_of},
 };
 use crate::sim::plan::small;
@@ -30,6 +31,8 @@ pub(super) struct Contract {
     pub(super) is_faultless: bool,
     /// Whether the client gives up slow writes, and repeats them.
     pub(super) abandons_attempts: bool,
+    /// Whether some puts of ordinary objects have a condition. The bucket's R must be a majority.
+    pub(super) uses_conditions: bool,
 }
 
 impl Contract {
@@ -40,9 +43,8 @@ impl Contract {
         allows_damage: false,
         is_faultless: false,
         abandons_attempts: false,
+        uses_conditions: false,
     };
-    /// Holds while all nodes are up and connected.
-    pub(super) const FAULTLESS: Self = Self { is_faultless: true, ..Self::DEFAULT };
     /// Holds under all faults but a rollback, which takes a moment to detect.
     pub(super) const OWNERS: Self = Self { quorum: Quorum::Owners, ..Self::DEFAULT };
     /// Holds under all faults.
@@ -56,7 +58,7 @@ impl Contract {
             _ if n_val >= 3 || self.is_faultless => self,
             Quorum::Owners | Quorum::AllOwners => self,
             // While one owner is down, a sloppy quorum may consist of fallbacks, or of the owner that has just returned.
-            Quorum::Default | Quorum::TwoNodes => {
+            Quorum::Default | Quorum::One | Quorum::TwoNodes => {
                 let quorum = if n_val == 1 { Quorum::Default } else { self.quorum };
                 Self { quorum, freshness: Freshness::Sloppy, ..self }
             }
@@ -89,6 +91,7 @@ impl Client<'_> {
     pub(super) async fn step(&self, key: Key, rng: &mut Rng) -> Checked {
         let group = self.groups()[rng.index(self.groups().len())];
         match rng.below(10) {
+            0 if self.site.run.pace.is_fast() => Ok(self.read(key).await?.map(drop)),
             0 => Ok(self.read(small(rng, KEYS)).await?.map(drop)),
             1 => self.list(group).await,
             2 => {
@@ -109,15 +112,27 @@ impl Client<'_> {
     /// Puts or deletes a key.
     pub(super) async fn change(&self, key: Key, rng: &mut Rng) -> Checked {
         let profile = self.workload.profile();
+        let is_conditional =
+            self.contract.uses_conditions && profile.has_ordinary_objects() && rng.chance(0.4);
         if profile.has_blind_puts && rng.chance(0.2) {
-            return self.put(key, None).await;
+            return self.write(Update { is_conditional, ..self.new_put(key, None) }).await;
         }
         let deletes = self.workload.allows_racing_deletes(key) && rng.chance(0.25);
         match self.read(key).await? {
             Ok(read) if deletes && !read.versions.is_empty() => self.delete(key, read).await,
-            Ok(read) => self.put(key, Some(read)).await,
+            Ok(read) => self.write(Update { is_conditional, ..self.new_put(key, Some(read)) }).await,
             Err(failure) => Ok(Err(failure)),
         }
+    }
+
+    /// Puts a key without a read, on the condition that it is absent if the workload and the contract allow that.
+    pub(super) async fn create(&self, key: Key) -> Checked {
+        let profile = self.workload.profile();
+        if !profile.has_blind_puts {
+            return self.overwrite(key).await;
+        }
+        let is_conditional = self.contract.uses_conditions && profile.has_ordinary_objects();
+        self.write(Update { is_conditional, ..self.new_put(key, None) }).await
     }
 
     /// Replaces all versions of a key.
@@ -130,11 +145,12 @@ impl Client<'_> {
     }
 
     pub(super) async fn put(&self, key: Key, read: Option<Reading>) -> Checked {
-        self.write(Update { key, version: Some(self.site.run.next_version()), read, request_id: None }).await
+        self.write(self.new_put(key, read)).await
     }
 
     pub(super) async fn delete(&self, key: Key, read: Reading) -> Checked {
-        self.write(Update { key, version: None, read: Some(read), request_id: None }).await
+        self.write(Update { key, version: None, read: Some(read), is_conditional: false, request_id: None })
+            .await
     }
 
     pub(super) async fn read(&self, key: Key) -> Checked<Reading> {
@@ -147,17 +163,56 @@ impl Client<'_> {
         if matches!(response, Err(Failure::Conflict)) {
             self.check_conflict(&what, key, began, 0)?;
         }
-        if let Ok(Reading { versions, newest, .. }) = &response {
-            let checked = self.site.record(self.workload, key, |record| {
-                record.check_read(versions, began, freshness)?;
-                newest.map_or(Ok(()), |newest| record.check_newest(versions, newest))
-            });
-            checked.map_err(|problem| self.describe(&what, &problem))?;
+        if let Ok(reading) = &response {
+            self.check_reading(&what, key, reading, began)?;
             if freshness != Freshness::Checkpoint {
-                self.add_to_history(key, began, Request::Get, Outcome::Read(register_value(versions)));
+                let outcome = Outcome::Read(register_value(&reading.versions));
+                self.add_to_history(key, began, Request::Get, outcome);
             }
         }
         Ok(response.map(|reading| Reading { began, ..reading }))
+    }
+
+    /// Checks what a request that `began` then has found in a key.
+    pub(super) fn check_reading(
+        &self,
+        what: &str,
+        key: Key,
+        reading: &Reading,
+        began: Duration,
+    ) -> CheckResult {
+        let Reading { versions, newest, remainder, .. } = reading;
+        let freshness = self.contract.freshness;
+        let checked = self.site.record(self.workload, key, |record| {
+            record.check_read(versions, began, freshness)?;
+            newest.map_or(Ok(()), |newest| record.check_newest(versions, newest))
+        });
+        if let Err(problem) = checked {
+            let written = self.site.record(self.workload, key, |record| record.check_written(versions));
+            written.map_err(|problem| self.describe(what, &problem))?;
+            self.excuse_if_known(key, began, self.describe(what, &problem))?;
+        }
+
+        // The manual admits a remainder after a race, and after a delete that has reached only a fallback.
+        let is_wrong = *remainder != 0
+            && self.site.run.scenario.has_current_reads()
+            && self
+                .site
+                .record(self.workload, key, |record| !record.is_suspended && !record.has_raced_delete(began));
+        if is_wrong {
+            let problem =
+                format!("the counter keeps {remainder} of deleted updates, although no update has raced");
+            self.excuse_if_known(key, began, self.describe(what, &problem))?;
+        }
+        Ok(())
+    }
+
+    /// Passes a violation on, unless it is a known failure. Then the run continues, and the key is suspended.
+    pub(super) fn excuse_if_known(&self, key: Key, began: Duration, violation: String) -> CheckResult {
+        let bucket = self.workload.profile().name;
+        self.site.excuse_if_known(violation, Evidence { bucket, key, since: began })?;
+        self.site.record(self.workload, key, |record| record.is_suspended = true);
+        Ok(())
     }
 
     pub(super) async fn list(&self, group: Option<u32>) -> Checked {
@@ -170,15 +225,20 @@ impl Client<'_> {
                 Err(failure) => return Ok(Err(failure)),
             };
 
+        // A vnode answers a coverage query from one replica.
+        let is_of_one_replica = self.workload.profile().data == DataKind::Groups;
+        let freshness = if is_of_one_replica { Freshness::Sloppy } else { self.contract.freshness };
         let matches = |version: Version| group.is_none_or(|group| group == group_of(version));
         for key in 0..KEYS {
             let checked = match keys.iter().filter(|listed| **listed == key).count() {
                 2.. => Err("it is included twice".into()),
                 count => self.site.record(self.workload, key, |record| {
-                    record.check_listed(count == 1, matches, began, self.contract.freshness)
+                    record.check_listed(count == 1, matches, began, freshness)
                 }),
             };
-            checked.map_err(|problem| self.describe(&what, &format!("key {key}: {problem}")))?;
+            if let Err(problem) = checked {
+                self.excuse_if_known(key, began, self.describe(&what, &format!("key {key}: {problem}")))?;
+            }
         }
         Ok(Ok(()))
     }
@@ -191,7 +251,7 @@ impl Client<'_> {
     /// Turns a failure into a violation. The client has already verified that a conflict has a cause.
     pub(super) fn require(&self, what: &str, response: Result<(), Failure>) -> CheckResult {
         match response {
-            Ok(()) | Err(Failure::Conflict) => Ok(()),
+            Ok(()) | Err(Failure::Conflict | Failure::OverLimit) => Ok(()),
             Err(failure) => Err(self.describe(what, &format!("it must succeed, and gives {failure:?}"))),
         }
     }
@@ -210,7 +270,7 @@ impl Client<'_> {
 
         for key in 0..KEYS {
             let mut read = self.retry(async || self.read(key).await).await?;
-            if self.site.record(self.workload, key, |record| record.is_uncertain()) {
+            if self.site.record(self.workload, key, |record| record.is_uncertain() || record.is_suspended) {
                 // A write on all owners supersedes the writes with unknown outcomes.
                 let thorough = Self { contract: Contract::ALL_OWNERS, ..*self };
                 self.retry(async || thorough.overwrite(key).await).await?;
@@ -224,10 +284,21 @@ impl Client<'_> {
         Ok(())
     }
 
+    fn new_put(&self, key: Key, read: Option<Reading>) -> Update {
+        let version = Some(self.site.run.next_version());
+        Update { key, version, read, is_conditional: false, request_id: None }
+    }
+
     async fn write(&self, update: Update) -> Checked {
-        let Update { key, version, .. } = update;
-        while self.site.record(self.workload, key, |record| record.is_reserved) {
+        let Update { key, version, is_conditional, .. } = update;
+        while self.site.record(self.workload, key, |record| record.is_reserved || record.is_held) {
             self.site.run.control.sleep(RESERVATION_POLL).await;
+        }
+
+        // A rewind may have brought a version back that the client has read, and the context does not cover that copy.
+        let resumed_at = self.site.record(self.workload, key, |record| record.resumed_at);
+        if update.read.as_ref().is_some_and(|read| Some(read.began) < resumed_at) {
+            return Ok(Ok(()));
         }
 
         let may_repeat = self.may_repeat(&update);
@@ -249,8 +320,14 @@ impl Client<'_> {
             if may_repeat { self.call(&what, update).await? } else { self.write_once(&what, update).await? };
 
         let response = call.overall_response();
-        if response == Err(Failure::Conflict) {
-            self.check_conflict(&what, key, read_at, 1)?;
+        match response {
+            Err(Failure::Conflict) if is_conditional => self.check_refused_condition(&what, key, index)?,
+            Err(Failure::Conflict) => self.check_conflict(&what, key, read_at, 1)?,
+            Ok(Receipt::DeletedInPart) => {
+                let partial = Disturbance::PartialDelete(self.workload.profile().name, key);
+                self.site.run.note_disturbance(partial, began..=self.now());
+            }
+            _ => {}
         }
         let token = if let Ok(Receipt::Stored(token)) = response { token } else { None };
         if let Some(token) = token.filter(|token| *token <= earlier_token) {
@@ -269,6 +346,9 @@ impl Client<'_> {
         self.site.record(self.workload, key, |record| {
             record.is_reserved &= !reserves_key;
             record.highest_token = record.highest_token.max(token.unwrap_or(0));
+            if outcome != WriteOutcome::Refused {
+                record.last_write_at = self.now();
+            }
             let write = &mut record.writes[index];
             write.outcome = outcome;
             write.may_be_repeated &= call.is_repeated || is_abandoned || forwards.count() > forwards_before;
@@ -315,13 +395,28 @@ impl Client<'_> {
 
     /// Checks that a key has conditions, and that a write besides the request's `own_writes` may have changed it `since`.
     fn check_conflict(&self, what: &str, key: Key, since: Duration, own_writes: usize) -> CheckResult {
-        let has_rival =
-            self.site.record(self.workload, key, |record| record.writes_since(since) > own_writes);
+        let has_rival = self.site.record(self.workload, key, |record| {
+            record.writes_since(since) > own_writes || !record.covers(since, Freshness::Current)
+        });
         if has_rival && self.workload.profile().semantics == Semantics::Linearizable {
             Ok(())
         } else {
             Err(self.describe(what, "it reports a conflict without a concurrent write"))
         }
+    }
+
+    /// Checks that the condition of the put with this `index` may have been false for an ordinary key.
+    fn check_refused_condition(&self, what: &str, key: Key, index: usize) -> CheckResult {
+        let (since, checked) = self.site.record(self.workload, key, |record| {
+            let own = &mut record.writes[index];
+            own.outcome = WriteOutcome::Refused;
+            let (since, is_create) = (own.read_at, own.replaces.is_empty());
+            (since, record.check_refusal(is_create, since, self.contract.freshness))
+        });
+
+        let Err(problem) = checked else { return Ok(()) };
+        let bucket = self.workload.profile().name;
+        self.site.excuse_if_known(self.describe(what, &problem), Evidence { bucket, key, since })
     }
 
     /// Runs a request as a task of the node, so that it dies with the node.
@@ -340,7 +435,7 @@ impl Client<'_> {
         let response = response.ok_or_else(|| self.describe(what, "the node never responds"))?;
 
         run.control.note(&self.describe(what, &format!("{response:?}")));
-        run.count_request(matches!(response, Ok(_) | Err(Failure::Conflict)));
+        run.count_request(matches!(response, Ok(_) | Err(Failure::Conflict | Failure::OverLimit)));
         match response {
             Err(Failure::Wrong(problem)) => Err(self.describe(what, &problem)),
             Err(Failure::Damaged(problem)) if !self.contract.allows_damage => {
@@ -360,7 +455,11 @@ impl Client<'_> {
                 ttl: None,
                 outcome,
             };
-            self.site.record(self.workload, key, |record| record.history.push(operation));
+            self.site.record(self.workload, key, |record| {
+                if record.covers(invoked, Freshness::Current) {
+                    record.history.push(operation);
+                }
+            });
         }
     }
 
@@ -400,7 +499,7 @@ fn register_operations(request: Request, response: &Result<Receipt, Failure>) ->
     let found_absent = (Request::Get, Outcome::Read(None));
     match response {
         Ok(Receipt::Stored(_)) => vec![(request, Outcome::Written(0))],
-        Ok(Receipt::Deleted) => vec![(request, Outcome::Deleted)],
+        Ok(Receipt::Deleted | Receipt::DeletedInPart) => vec![(request, Outcome::Deleted)],
         Ok(Receipt::Absent) => vec![found_absent],
         // Either way the key was absent during the request. The delete can't apply later, since its version never returns.
         Ok(Receipt::DeletedOrAbsent) => vec![(request, Outcome::Unknown), found_absent],

@@ -10,20 +10,25 @@ use rondel_core::{
 };
 use rondel_dt::DtVnode;
 use rondel_kv::KvVnode;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The digests of objects and CRDTs, by service and row key.
+pub(super) type RowDigests = BTreeMap<(&'static str, Bytes), Digest>;
 
 impl Site {
     /// Waits until hinted handoff and anti-entropy have made all replicas equal.
     pub(super) async fn until_replicas_agree(&self) -> CheckResult {
-        eventually(&self.run.control, async || self.compare_replicas().await).await
+        eventually(&self.run.control, async || self.compare_replicas(&BTreeMap::new()).await).await
     }
 
-    async fn compare_replicas(&self) -> CheckResult {
+    /// Checks that each row is equal on its owners: as many as `wanted` says for its key, or else as the row itself says.
+    pub(super) async fn compare_replicas(&self, wanted: &BTreeMap<Bytes, u8>) -> CheckResult {
         // For each row, the digest on each of its owners.
         let mut digests: BTreeMap<_, BTreeMap<u32, Option<Digest>>> = BTreeMap::new();
         for node in self.cluster.nodes() {
             for row in self.cluster.rows(node).await.map_err(failed("listing rows"))? {
                 let Some((n_val, digest)) = digest_of(&row)? else { continue };
+                let n_val = wanted.get(&row.key).copied().unwrap_or(n_val);
                 let owners = self.cluster.owners_of_first(n_val.into(), row.position);
                 let absent = || owners.iter().map(|owner| (*owner, None)).collect();
                 digests.entry((row.service, row.key)).or_insert_with(absent).insert(node, Some(digest));
@@ -36,6 +41,44 @@ impl Site {
             }
         }
         Ok(())
+    }
+
+    /// Returns the digests of the rows that a node owns.
+    pub(super) async fn row_digests(&self, node: u32) -> CheckResult<RowDigests> {
+        let mut digests = RowDigests::new();
+        for row in self.cluster.rows(node).await.map_err(failed("listing rows"))? {
+            digests.extend(digest_of(&row)?.map(|(_, digest)| ((row.service, row.key), digest)));
+        }
+        Ok(digests)
+    }
+
+    /// Returns the keys of which some replica has another `n_val` than `wanted`.
+    pub(super) async fn keys_with_former_n_val(
+        &self,
+        wanted: &BTreeMap<Bytes, u8>,
+    ) -> CheckResult<BTreeSet<Bytes>> {
+        let mut keys = BTreeSet::new();
+        for node in self.cluster.nodes() {
+            for row in self.cluster.rows(node).await.map_err(failed("listing rows"))? {
+                if digest_of(&row)?
+                    .zip(wanted.get(&row.key))
+                    .is_some_and(|((n_val, _), wanted)| n_val != *wanted)
+                {
+                    keys.insert(row.key);
+                }
+            }
+        }
+        Ok(keys)
+    }
+
+    /// Returns the `n_val` of each key of the workloads, by its row key. A row has the `n_val` with which it was written.
+    pub(super) async fn wanted_replicas(&self) -> CheckResult<BTreeMap<Bytes, u8>> {
+        let node = self.first_node().await?;
+        let located = self.run.keys().filter_map(|(workload, key)| {
+            let bucket = workload.profile().bucket()?;
+            node.kv.buckets().locate(&bucket, key.to_string().as_bytes()).ok()
+        });
+        Ok(located.map(|located| (located.row, located.props.n_val)).collect())
     }
 }
 

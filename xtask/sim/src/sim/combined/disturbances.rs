@@ -1,5 +1,6 @@
 //! When a run had which kind of fault, so that a checker excuses an anomaly only while its cause was present.
 
+use super::ledger::Key;
 use std::{ops::RangeInclusive, time::Duration};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -9,6 +10,14 @@ pub(super) enum Disturbance {
     /// A member does not serve, or a link is cut.
     Outage,
     WrongClock,
+    /// The replicas of this bucket follow a raised `n_val`.
+    RaisedNVal(&'static str),
+    /// The replicas of this bucket follow a lowered `n_val`.
+    LoweredNVal(&'static str),
+    /// A rewind, an undo or a restore writes to this bucket.
+    Rewind(&'static str),
+    /// A delete of this key in this bucket has run on a replica that lacked some of its versions.
+    PartialDelete(&'static str, Key),
 }
 
 /// The periods of all disturbances, in the simulator's elapsed time.

@@ -9,11 +9,13 @@ use super::{
     client::{Client, Contract},
     episodes::vnodes::VnodeLedger,
     feeds::Mirror,
+    load::keep_busy,
     node::Node,
     site::{CheckResult, Run, Site, eventually, failed},
+    swarm::{DataKind, Finale},
     tasks::Probes,
     time::TimeCounts,
-    workloads::{KEYS, PLAIN, Workload},
+    workloads::{KEYS, PLAIN},
 };
 use crate::sim::{
     history::Operation,
@@ -21,11 +23,7 @@ use crate::sim::{
     plan::{Plan, small},
     run::Violation,
 };
-use futures_util::{
-    StreamExt as _, TryStreamExt as _,
-    future::{try_join, try_join_all, try_join3, try_join4},
-    stream::FuturesUnordered,
-};
+use futures_util::future::{try_join, try_join_all, try_join3, try_join4};
 use parking_lot::Mutex;
 use rondel_core::{
     env::Rng,
@@ -37,10 +35,6 @@ use xtask_history::Counts;
 
 /// Separates the timestamps of consecutive writes, by which last-write-wins orders them.
 const WRITE_PAUSE: Duration = Duration::from_millis(5);
-/// The longest pause between the requests of a background client.
-const PAUSE_MAX: Duration = Duration::from_secs(3);
-/// A background client pauses while this many of its requests are in flight.
-const REQUESTS_MAX: usize = 3;
 /// The virtual time after which a run counts as hung.
 const RUN_MAX: Duration = Duration::from_hours(3);
 /// Longer than any run, so that no value expires.
@@ -69,7 +63,7 @@ pub(in crate::sim) async fn play(sim: &Sim, plan: &Plan, course: &Mutex<Course>)
     let scenario = &plan.combined.clone().unwrap_or_else(|| Scenario::new(Focus::Objects, plan.shape));
     sim.set_time_max(RUN_MAX);
     let run = Arc::new(Run::new(sim.control(), plan, scenario));
-    let _remote = if scenario.has_archive { Some(form_remote(&run).await) } else { None };
+    let _remote = if scenario.has(DataKind::Archive) { Some(form_remote(&run).await) } else { None };
     let mut driver = Driver {
         run: run.clone(),
         control: sim.control(),
@@ -100,6 +94,7 @@ pub(in crate::sim) async fn play(sim: &Sim, plan: &Plan, course: &Mutex<Course>)
     course.attempts = *run.attempts.counts.lock();
     course.operations = std::mem::take(&mut driver.operations);
     course.judged = driver.judged.clone();
+    course.reach = run.reach.lock().clone();
     course.time_counts = driver.time_counts.clone();
     course.register_histories = driver.site.ledger().registers.clone();
     course.register_outcomes = Counts::of(course.register_histories.values().flatten());
@@ -111,17 +106,22 @@ impl Driver {
         self.prepare().await.map_err(|violation| format!("at the start: {violation}"))?;
         let mut mirrors = Mirror::create_some(&self.site, self.control.rng("feeds")).await?;
         self.site.check_hook(None).await.map_err(|violation| format!("at the start: {violation}"))?;
-        let mut chains = Chains::new(&self.control)?;
-        Box::pin(chains.check(&self.site, true))
-            .await
-            .map_err(|violation| format!("at the start: {violation}"))?;
+        let mut chains = scenario.has(DataKind::Backups).then(|| Chains::new(&self.control)).transpose()?;
+        if let Some(chains) = &mut chains {
+            let checked = Box::pin(chains.check(&self.site, true)).await;
+            checked.map_err(|violation| format!("at the start: {violation}"))?;
+        }
         // The rotation of the S3 master key spans this episode.
         let rotation = self.control.rng("rotation").index(scenario.episodes.len());
 
         for (index, episode) in scenario.episodes.iter().enumerate() {
             self.control.note(&format!("episode {index}: {episode:?}"));
             let context = |when| move |violation| format!("{when} episode {index}, {episode:?}: {violation}");
-            self.use_healthy_cluster().await.map_err(context("before"))?;
+            if *episode != Episode::Swarm {
+                // A script restores a backup that lacks the latest writes.
+                self.back_up().await.map_err(context("before"))?;
+                self.use_healthy_cluster().await.map_err(context("before"))?;
+            }
             if index == rotation {
                 self.site.with_archive(Archive::begin_rotation).await.map_err(context("before"))?;
             }
@@ -132,7 +132,7 @@ impl Driver {
 
             let earlier_site = self.site.clone();
             self.probes.schedule(&self.site, *episode).await.map_err(context("before"))?;
-            let performed = Box::pin(self.perform_with_consumers(*episode, &mut mirrors, &mut chains));
+            let performed = Box::pin(self.perform_with_consumers(*episode, &mut mirrors, chains.as_mut()));
             let performed = Box::pin(earlier_site.with_table(Some(*episode), performed));
             earlier_site.with_entities(Some(*episode), performed).await.map_err(context("in"))?;
             Box::pin(self.restore_table(*episode)).await.map_err(context("in"))?;
@@ -147,7 +147,9 @@ impl Driver {
             self.site.check_hook(Some(*episode)).await.map_err(context("after"))?;
             self.probes.check(&self.site, *episode).await.map_err(context("after"))?;
             self.site.ledger().loss = None;
-            Box::pin(chains.check(&self.site, is_new_cluster)).await.map_err(context("after"))?;
+            if let Some(chains) = &mut chains {
+                Box::pin(chains.check(&self.site, is_new_cluster)).await.map_err(context("after"))?;
+            }
 
             self.site.with_archive(Archive::checkpoint).await.map_err(context("after"))?;
             if index == rotation {
@@ -155,35 +157,46 @@ impl Driver {
             }
         }
 
-        // One seed in four floods the cluster instead, which is more costly to simulate.
-        let is_flooded = self.run.plan.seed.is_multiple_of(4);
-        if !is_flooded {
-            Box::pin(self.starve()).await?;
+        // The audit destroys the workloads' data, which the first scripts need. The others leave data that no ledger knows.
+        let (early, late): (Vec<Finale>, _) = scenario.swarm.finales().partition(|it| it.precedes_audit());
+        for finale in early {
+            Box::pin(self.perform_finale(finale, chains.as_mut())).await?;
         }
-
         let site = self.site.clone();
-        let cuts = Box::pin(self.with_wrong_clock(Self::check_availability));
-        site.with_entities(None, Box::pin(site.with_table(None, cuts))).await?;
-        Box::pin(site.check_recovery()).await.map_err(|violation| format!("after the cuts: {violation}"))?;
-        site.with_deleted_entities(Box::pin(self.audit()))
-            .await
-            .map_err(|violation| format!("at the end: {violation}"))?;
-        if scenario.has_failover {
-            Box::pin(self.check_failover())
-                .await
-                .map_err(|violation| format!("in the failover, {violation}"))?;
+        let audited = site.with_deleted_entities(Box::pin(self.audit())).await;
+        audited.map_err(|violation| format!("at the end: {violation}"))?;
+        for finale in late {
+            Box::pin(self.perform_finale(finale, chains.as_mut())).await?;
         }
-        Box::pin(self.check_wrong_clocks()).await?;
-        Box::pin(self.check_folding()).await?;
-        Box::pin(self.check_rewinds(&mut chains)).await?;
-        if is_flooded { Box::pin(self.flood()).await } else { Ok(()) }
+        Ok(())
+    }
+
+    async fn perform_finale(&mut self, finale: Finale, chains: Option<&mut Chains>) -> CheckResult {
+        match finale {
+            Finale::Starve => Box::pin(self.starve()).await,
+            Finale::Cuts => {
+                let site = self.site.clone();
+                let cuts = Box::pin(self.with_wrong_clock(Self::check_availability));
+                site.with_entities(None, Box::pin(site.with_table(None, cuts))).await?;
+                let recovered = Box::pin(site.check_recovery()).await;
+                recovered.map_err(|violation| format!("after the cuts: {violation}"))
+            }
+            Finale::Failover => {
+                let checked = Box::pin(self.check_failover()).await;
+                checked.map_err(|violation| format!("in the failover, {violation}"))
+            }
+            Finale::WrongClocks => Box::pin(self.check_wrong_clocks()).await,
+            Finale::Folding => Box::pin(self.check_folding()).await,
+            Finale::RewindAll => Box::pin(self.check_rewinds(chains.ok_or("the run has no backups")?)).await,
+            Finale::Flood => Box::pin(self.flood()).await,
+        }
     }
 
     async fn perform_with_consumers(
         &mut self,
         episode: Episode,
         mirrors: &mut [Mirror],
-        chains: &mut Chains,
+        chains: Option<&mut Chains>,
     ) -> CheckResult {
         let site = self.site.clone();
         let is_over = Cell::new(false);
@@ -195,13 +208,15 @@ impl Driver {
             outcome
         };
         let backups = async {
-            chains.keep_backing_up(&site, &is_over).await;
+            if let Some(chains) = chains {
+                chains.keep_backing_up(&site, &is_over).await;
+            }
             Ok(())
         };
-        let vnodes =
-            (site.run.scenario.has_vnodes && episode.keeps_vnodes()).then(|| VnodeLedger::new(&site));
-        let vnode_clients =
-            try_join_all(vnodes.iter().map(|ledger| ledger.keep_busy(PAUSE_MAX / 3, &is_over)));
+        let vnodes = (site.run.scenario.has(DataKind::Vnodes) && episode.keeps_vnodes())
+            .then(|| VnodeLedger::new(&site));
+        let vnode_pause = Duration::from_millis(if episode == Episode::Swarm { 250 } else { 1_000 });
+        let vnode_clients = try_join_all(vnodes.iter().map(|ledger| ledger.keep_busy(vnode_pause, &is_over)));
 
         try_join4(performed, consumers, Box::pin(backups), vnode_clients).await?;
         try_join_all(vnodes.iter().map(VnodeLedger::audit)).await.map(drop)
@@ -212,12 +227,15 @@ impl Driver {
         for workload in &self.run.workloads {
             workload.create(&node).await?;
         }
+        // The bank shares its bucket type with the consistent keys.
+        if let Some(bank) = self.site.bank().filter(|_| !self.run.scenario.has(DataKind::Consistent)) {
+            bank.workload().create(&node).await?;
+        }
         self.create_old_counters("idle").await?;
         self.site.with_bank(Bank::reset).await?;
         self.site.with_archive(Archive::create).await?;
         Box::pin(self.site.create_table()).await?;
-        self.use_healthy_cluster().await?;
-        self.back_up().await
+        self.use_healthy_cluster().await
     }
 
     async fn audit(&mut self) -> CheckResult {
@@ -412,44 +430,4 @@ pub(super) fn ttl_at(node: &Node) -> CheckResult<Option<Duration>> {
 
 pub(super) fn plain() -> Bucket {
     Bucket::new(PLAIN).expect("the name is not empty")
-}
-
-/// Sends random requests until `is_over`. Often two clients race on one key.
-async fn keep_busy(
-    site: &Site,
-    workload: &Arc<dyn Workload>,
-    contract: Contract,
-    mut rng: Rng,
-    is_over: &Cell<bool>,
-) -> CheckResult {
-    // Two keys stay untouched, so that later writes do not mask a loss.
-    let first_key = small(&mut rng, 3);
-    let step = async |key, mut rng: Rng| {
-        let mut serving = site.cluster.nodes();
-        serving.retain(|number| site.cluster.is_serving(*number));
-        let Some(node) = rng.choose(&serving).and_then(|number| site.running(*number)) else { return Ok(()) };
-        let contract = Contract { abandons_attempts: rng.chance(0.5), ..contract };
-        let client = Client { site, workload, node: &node, contract };
-        let response = client.step(key, &mut rng).await?;
-        if contract.is_faultless { client.require("a request", response) } else { Ok(()) }
-    };
-
-    // A request that waits for a paused or isolated node must not hold up the next ones.
-    let mut running = FuturesUnordered::new();
-    while !is_over.get() {
-        let key = first_key + small(&mut rng, KEYS - 2);
-        let racers = if rng.chance(0.3) { 2 } else { 1 };
-        if running.len() < REQUESTS_MAX {
-            running.extend((0..racers).map(|_| step(key, rng.fork())));
-        }
-        let mut pause = site.run.control.sleep(rng.between(Duration::ZERO, PAUSE_MAX));
-        loop {
-            tokio::select! {
-                biased;
-                Some(checked) = running.next() => checked?,
-                () = &mut pause => break,
-            }
-        }
-    }
-    running.try_collect().await
 }

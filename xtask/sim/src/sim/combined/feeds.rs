@@ -11,13 +11,14 @@ use super::{
     site::{CheckResult, LIVENESS_MAX, Site, eventually, failed, within},
     workloads::{BANK, Failure, KEYS, Workload, parse_key},
 };
+use crate::sim::combined::swarm::DataKind;
 use rondel_core::{
     env::Rng,
     feed::{FeedDefinition, FeedError, Page, Poll, RawChange},
     proto::Msg,
     vnode::{Merged, State},
 };
-use std::{cell::Cell, collections::BTreeMap, sync::Arc, time::Duration};
+use std::{cell::Cell, collections::BTreeMap, ops::RangeInclusive, sync::Arc, time::Duration};
 use tokio::sync::oneshot;
 
 /// The longest pause between a consumer's polls.
@@ -58,6 +59,10 @@ pub(super) struct Mirror {
 impl Mirror {
     /// Creates feeds for a random half of the workloads that have one, so that runs also cover keys without a feed.
     pub(super) async fn create_some(site: &Site, mut rng: Rng) -> CheckResult<Vec<Self>> {
+        if !site.run.scenario.has(DataKind::Feeds) {
+            return Ok(Vec::new());
+        }
+
         let mut sources: Vec<_> = site.run.workloads.iter().filter(|it| it.feed_source().is_some()).collect();
         rng.shuffle(&mut sources);
 
@@ -84,7 +89,7 @@ impl Mirror {
             if self.rng.chance(0.1) {
                 self.poll.receipts.clear();
             }
-            site.run.control.sleep(self.rng.between(Duration::ZERO, PAUSE_MAX)).await;
+            site.run.control.sleep(self.rng.between(Duration::ZERO, site.run.pace.heavy(PAUSE_MAX))).await;
         }
         Ok(())
     }
@@ -120,9 +125,7 @@ impl Mirror {
     /// Replaces any earlier feed of the workload, and returns an empty mirror.
     async fn create(site: &Site, workload: Arc<dyn Workload>, rng: Rng) -> CheckResult<Self> {
         let profile = workload.profile();
-        let mut poll = Poll::default();
-        poll.n_vals = Some(profile.n_val..=profile.n_val);
-        let mirror = Self { workload, rng, poll, keys: BTreeMap::new(), regression: None };
+        let mirror = Self { workload, rng, poll: Poll::default(), keys: BTreeMap::new(), regression: None };
 
         let feeds = site.first_node().await?.cluster.feeds();
         eventually(&site.run.control, async || {
@@ -161,7 +164,8 @@ impl Mirror {
         let Some(node) = node else { return Ok(down()) };
 
         let feed = node.cluster.feeds().get(self.workload.profile().name);
-        let poll = self.poll.clone();
+        let mut poll = self.poll.clone();
+        poll.n_vals = written_n_vals(&node.kv, &*self.workload);
         let (respond, response) = oneshot::channel();
         let page = async move { feed?.next(&poll).await };
         node.cluster.env().spawn("consumer", async move { drop(respond.send(page.await)) });
@@ -206,6 +210,11 @@ impl Mirror {
     fn describe(&self, problem: &str) -> String {
         format!("in the feed of `{}`, {problem}", self.workload.profile().name)
     }
+}
+
+/// Returns the replication factors that a workload's keys may have, as the product's consumers compute them.
+pub(super) fn written_n_vals(kv: &rondel_kv::Client, workload: &dyn Workload) -> Option<RangeInclusive<u8>> {
+    kv.buckets().written_n_vals(&workload.profile().bucket()?).ok()
 }
 
 pub(super) fn gives_up_data(site: &Site, episode: Episode) -> bool {

@@ -5,12 +5,13 @@
 
 use super::{
     Episode,
-    feeds::{FeedSource, gives_up_data},
+    feeds::{FeedSource, gives_up_data, written_n_vals},
     ledger::{Key, Versions},
     node::Node,
     site::{CheckResult, Run, Site, eventually, failed},
     workloads::{KEYS, Workload, parse_key},
 };
+use crate::sim::combined::swarm::DataKind;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use rondel_core::{
@@ -55,13 +56,14 @@ struct Copies {
 struct Caller {
     hook: Arc<Hook>,
     env: Env,
+    kv: rondel_kv::Client,
     feed: u64,
 }
 
 impl Hook {
     /// Returns the hook for a new cluster, if the run has one.
     pub(super) fn new(run: &Run) -> Option<Arc<Self>> {
-        let mut rng = run.scenario.has_hook.then(|| run.control.rng("hook"))?;
+        let mut rng = run.scenario.has(DataKind::Hook).then(|| run.control.rng("hook"))?;
         let sources: Vec<_> = run.workloads.iter().filter(|it| it.feed_source().is_some()).collect();
         let workload = Arc::clone(rng.choose(&sources)?);
         Some(Arc::new(Self {
@@ -77,12 +79,15 @@ impl Hook {
         let hook = self.clone();
         let env = node.cluster.env().clone();
         let feeds = node.cluster.feeds();
+        let kv = node.kv.clone();
 
         node.cluster.env().spawn("hook", async move {
             loop {
                 let current = hook.copies.lock().feed;
                 if let Some(feed) = feeds.get(FEED).ok().filter(|feed| Some(feed.id()) == current) {
-                    feed.deliver_to(&Caller { hook: hook.clone(), env: env.clone(), feed: feed.id() }).await;
+                    let caller =
+                        Caller { hook: hook.clone(), env: env.clone(), kv: kv.clone(), feed: feed.id() };
+                    feed.deliver_to(&caller).await;
                 }
                 env.sleep(Duration::from_secs(1)).await;
             }
@@ -196,8 +201,7 @@ impl ChangeConsumer for Caller {
     }
 
     fn prepare(&self, poll: &mut Poll) -> Result<(), BoxError> {
-        let n_val = self.hook.workload.profile().n_val;
-        poll.n_vals = Some(n_val..=n_val);
+        poll.n_vals = written_n_vals(&self.kv, &*self.hook.workload);
         Ok(())
     }
 

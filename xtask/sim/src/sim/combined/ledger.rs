@@ -101,6 +101,18 @@ pub(super) struct KeyRecord {
     pub(super) contended_since: Option<Duration>,
     /// Whether a call is running that no other write may overlap.
     pub(super) is_reserved: bool,
+    /// Whether writes wait, so that an oracle can see what an operator's command does to the key.
+    pub(super) is_held: bool,
+    /// Whether the key's state is unknown until the next checkpoint. A response must still have only versions that were written.
+    pub(super) is_suspended: bool,
+    /// When a checkpoint was set while clients ran. Only a majority has its state, and earlier requests may predate it.
+    pub(super) resumed_at: Option<Duration>,
+    /// When a client's write last ended, also before the checkpoint.
+    pub(super) last_write_at: Duration,
+    /// The versions that the key may have had before its checkpoint.
+    earlier_versions: Versions,
+    /// Whether an update has overlapped the last delete before the checkpoint.
+    had_raced_delete: bool,
 }
 
 impl Ledger {
@@ -124,15 +136,79 @@ impl KeyRecord {
             highest_token: 0,
             contended_since: None,
             is_reserved: false,
+            is_held: false,
+            is_suspended: false,
+            resumed_at: None,
+            last_write_at: Duration::ZERO,
+            earlier_versions: Versions::new(),
+            had_raced_delete: false,
         }
     }
 
     /// Makes `versions` the key's certain state, and forgets its writes.
     pub(super) fn set_checkpoint(&mut self, versions: Versions) {
+        self.earlier_versions = self.written_versions();
+        self.had_raced_delete = self.has_raced_delete(Duration::MAX);
+
         self.checkpoint = versions;
         self.writes.clear();
         self.history.clear();
         self.contended_since = None;
+        self.is_suspended = false;
+        self.resumed_at = None;
+    }
+
+    /// Sets a checkpoint while clients run. `versions` is what a majority has returned, and no write may be uncertain.
+    pub(super) fn resume(&mut self, versions: Versions, now: Duration) {
+        self.set_checkpoint(versions);
+        self.contended_since = Some(now);
+        self.resumed_at = Some(now);
+    }
+
+    /// Whether the record knows the key's state for a request that `began` then.
+    pub(super) fn covers(&self, began: Duration, freshness: Freshness) -> bool {
+        !self.is_suspended
+            && self.resumed_at.is_none_or(|time| time <= began && self.horizon(began, freshness).is_some())
+    }
+
+    /// Whether an update has overlapped the last delete before a read that `began` then, or a later delete.
+    pub(super) fn has_raced_delete(&self, began: Duration) -> bool {
+        let deletes = || self.possible_writes().filter(|write| write.version.is_none());
+        let last =
+            deletes().filter(|delete| delete.is_acknowledged_by(began)).map(|delete| delete.read_at).max();
+
+        let overlaps = |delete: &Write, update: &Write| {
+            let is_deleted = update.version.is_none_or(|version| delete.replaces.contains(&version));
+            !is_deleted
+                && !update.is_acknowledged_by(delete.read_at)
+                && !delete.is_acknowledged_by(update.read_at)
+        };
+        let mut relevant = deletes().filter(|delete| Some(delete.read_at) >= last);
+        last.is_none() && self.had_raced_delete
+            || relevant.any(|delete| self.possible_writes().any(|update| overlaps(delete, update)))
+    }
+
+    /// Checks that the condition of a put may have been false: the key had a value, or had changed `since` it was read.
+    pub(super) fn check_refusal(
+        &self,
+        is_create: bool,
+        since: Duration,
+        freshness: Freshness,
+    ) -> CheckResult {
+        let may_have_changed =
+            self.writes_since(since) > 0 || self.possible_writes().any(|it| it.may_be_repeated);
+        let may_have_value = !self.visible(since).is_empty();
+        let problem = match is_create {
+            _ if !self.covers(since, freshness) => return Ok(()),
+            true if may_have_value => return Ok(()),
+            false if may_have_changed => return Ok(()),
+            true if self.written_versions().is_empty() => {
+                "a create is refused, although the key never had a value"
+            }
+            true => "a create is refused, although the key was deleted",
+            false => "a condition is refused, although nobody has written the key",
+        };
+        Err(self.violation(problem))
     }
 
     /// Whether a write may still take effect, or may be on too few replicas for a quorum to see it.
@@ -149,6 +225,10 @@ impl KeyRecord {
 
     /// Checks that a repeated put does not count as newer than a sibling that has replaced it.
     pub(super) fn check_newest(&self, found: &Versions, newest: Version) -> CheckResult {
+        if self.is_suspended || self.resumed_at.is_some() {
+            return Ok(());
+        }
+
         let mut replaced = Versions::new();
         for write in self.writes.iter().rev() {
             if write.version.is_some_and(|version| found.contains(&version) || replaced.contains(&version)) {
@@ -171,6 +251,10 @@ impl KeyRecord {
 
     /// Checks the result of a read that started at `began`.
     pub(super) fn check_read(&self, found: &Versions, began: Duration, freshness: Freshness) -> CheckResult {
+        if !self.covers(began, freshness) {
+            return self.check_written(found);
+        }
+
         let horizon = self.horizon(began, freshness);
         let visible = self.visible(horizon.unwrap_or_default());
         let is_complete = |horizon| match self.has_one_value() {
@@ -188,6 +272,14 @@ impl KeyRecord {
         }
     }
 
+    /// Checks that a client has written each of these versions at some time.
+    pub(super) fn check_written(&self, found: &Versions) -> CheckResult {
+        match found.is_subset(&self.written_versions()) {
+            true => Ok(()),
+            false => Err(self.violation(&format!("{found:?} has a version that was never written"))),
+        }
+    }
+
     /// Checks whether a listing of the keys with a version that `matches` may include, or omit, this key.
     pub(super) fn check_listed(
         &self,
@@ -196,6 +288,10 @@ impl KeyRecord {
         began: Duration,
         freshness: Freshness,
     ) -> CheckResult {
+        if !self.covers(began, freshness) {
+            return Ok(());
+        }
+
         let horizon = self.horizon(began, freshness);
         if is_listed && !self.visible(horizon.unwrap_or_default()).into_iter().any(&matches) {
             return Err(self.violation("it is included without a matching version"));
@@ -208,7 +304,7 @@ impl KeyRecord {
 
     /// Checks that some sequential order explains the history.
     pub(super) fn check_linearizable(&self) -> CheckResult {
-        if self.history.is_empty() {
+        if self.history.is_empty() || self.is_suspended {
             return Ok(());
         }
         let initial = self.checkpoint.first().map(|version| Operation {
@@ -255,6 +351,11 @@ impl KeyRecord {
         let may_return = |put: &Write| put.may_be_repeated && !put.is_acknowledged_by(write.read_at);
         write.replaces.contains(&version)
             && !self.writes.iter().any(|put| put.version == Some(version) && may_return(put))
+    }
+
+    fn written_versions(&self) -> Versions {
+        let written = self.possible_writes().filter_map(|write| write.version);
+        written.chain(&self.checkpoint | &self.earlier_versions).collect()
     }
 
     fn has_one_value(&self) -> bool {
@@ -412,6 +513,18 @@ mod tests {
 
         record.writes[0].replaces.clear();
         assert_eq!(allowed(&record, AFTER, Freshness::Current), [false, true, true, false]);
+    }
+
+    #[test]
+    fn a_suspended_key_may_go_back_but_has_no_version_that_nobody_wrote() {
+        let mut record = replaced(Semantics::Siblings, ACKNOWLEDGED);
+        record.set_checkpoint([2].into());
+        record.is_suspended = true;
+        assert_eq!(allowed(&record, AFTER, Freshness::Current), [true, true, true, false]);
+
+        record.resume([1].into(), AFTER);
+        assert_eq!(allowed(&record, AFTER, Freshness::Current), [false, true, false, false]);
+        assert_eq!(allowed(&record, BEFORE, Freshness::Current), [true, true, true, false]);
     }
 
     #[test]

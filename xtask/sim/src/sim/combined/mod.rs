@@ -1,13 +1,14 @@
 //! Runs of the whole product: all services on one cluster, under faults and operator procedures.
 //!
-//! A seed draws a cluster and a sequence of [`episodes`]. During them, [`client`]s use the [`workloads`] of all services,
-//! and check each response against one [`ledger`]. After each episode the cluster settles, and the [`driver`] checks
-//! every key. A [`bank`] does the same for transactions, an [`archive`] for S3 versions, and [`tables`] for DynamoDB. Consumers keep
-//! copies through [`feeds`] and a [`hook`]. Checks of [`availability`], [`failover`], [`time`] and [`overload`] follow the
-//! last episode. After each fault, the cluster must [recover](recovery) in time. The first violation ends the run.
+//! A seed draws a [`swarm`] of actions, some kinds of data, and its limits. While the actions overlap, [`client`]s use the
+//! [`workloads`] of those kinds, and check each response against one [`ledger`]. Then the cluster settles, and the [`driver`]
+//! checks every key. A [`bank`] does the same for transactions, an [`archive`] for S3 versions, and [`tables`] for DynamoDB.
+//! Consumers keep copies through [`feeds`] and a [`hook`]. Some seeds go on with scripts: one of the [`episodes`], and a check
+//! of [`availability`], [`failover`], [`time`] or [`overload`]. The first violation that is not a known failure ends the run.
 //!
 //! A run with a narrower [`Focus`] plays one long episode, on nodes that have only the services that it needs.
 
+mod admin;
 mod application;
 mod archive;
 mod attempts;
@@ -25,11 +26,13 @@ mod failover;
 mod feeds;
 mod hook;
 mod ledger;
+mod load;
 mod loss;
 mod node;
 mod overload;
 mod recovery;
 mod site;
+mod swarm;
 mod tables;
 mod tasks;
 mod time;
@@ -38,44 +41,27 @@ mod workloads;
 pub(super) use attempts::AttemptCounts;
 pub(super) use availability::JudgedCounts;
 pub(super) use driver::play;
-pub(super) use episodes::{Episode, draw_automation, draw_links, draw_registers, draw_vnodes};
+use episodes::Episode;
+pub(super) use episodes::{draw_automation, draw_links, draw_registers, draw_vnodes};
+pub(super) use swarm::{SeedReach, Selection, SwarmPlan, SweepReach};
 pub(super) use time::TimeCounts;
 
 use super::plan::Plan;
-use clap::ValueEnum as _;
 use episodes::{AutomationPlan, RegisterPlan, ReplicationPlan, Round};
-use rondel_core::{
-    env::Rng,
-    ring::Bits,
-    testing::{Shape, nemesis::Schedule},
-};
+use ledger::Freshness;
+use rondel_core::testing::{Shape, nemesis::Schedule};
 use std::fmt;
-
-/// The number of episodes that a seed draws.
-const EPISODES: usize = 3;
-/// One seed in this many has an archive, which doubles its cost. The others keep the S3 heads in their first format.
-const ARCHIVE_EVERY: u64 = 6;
-/// As many other seeds have a failover.
-const FAILOVER_REMAINDER: u64 = 3;
-/// One seed in this many has vnodes that own their state, which keep real files.
-const VNODES_EVERY: u64 = 4;
+use swarm::{DataKind, Knob};
 
 /// What a seed draws for a combined run.
 #[derive(Debug, Clone)]
 pub(crate) struct Scenario {
     focus: Focus,
     shape: Shape,
-    /// Whether the cluster has consistent keys, S3 and a table. Restarted voters follow other rules without registers, so some
-    /// runs have buckets with one and two replicas instead.
+    /// The data, limits and actions of a run of the whole product. Other runs have none, and the default limits.
+    swarm: SwarmPlan,
+    /// Whether some kind of data needs registers. Restarted voters follow other rules without them.
     has_registers: bool,
-    /// Whether the cluster has a versioned S3 bucket, which needs registers.
-    has_archive: bool,
-    /// Whether an S3 bucket fails over to a second cluster and back, which needs registers.
-    has_failover: bool,
-    /// Whether the nodes push a feed to a copy. Its call logs need registers.
-    has_hook: bool,
-    /// Whether the nodes have the examples whose vnodes own their state.
-    has_vnodes: bool,
     /// Whether the grace period is so short that tombstones are collected within the run.
     collects_tombstones: bool,
     episodes: Vec<Episode>,
@@ -84,7 +70,7 @@ pub(crate) struct Scenario {
 /// What a run examines. It determines the services and settings of the nodes.
 #[derive(Debug, Clone)]
 enum Focus {
-    /// All services, in the scenario's episodes.
+    /// The services and actions of the scenario's swarm.
     Product,
     /// Objects and CRDTs under the widest choice of faults and quorums, with checks of the stored rows.
     Objects,
@@ -98,42 +84,23 @@ enum Focus {
     Automation(AutomationPlan),
 }
 
-/// Returns the combined run of a seed. Any `chosen` episodes replace those that the seed draws.
-pub(super) fn draw(seed: u64, chosen: &[Episode], needs_archive: bool) -> Plan {
-    let mut rng = Rng::from_seed(seed ^ 0x4E_C0_7E_47);
-    let mut scenario = loop {
-        let scenario = Scenario::without_episodes(&mut rng);
-        if chosen.iter().all(|episode| scenario.allows(*episode))
-            && (scenario.has_registers || !needs_archive)
-        {
-            break scenario;
-        }
-    };
-    scenario.has_archive = needs_archive || scenario.has_registers && seed.is_multiple_of(ARCHIVE_EVERY);
-    scenario.has_failover =
-        scenario.has_registers && !scenario.has_archive && seed % ARCHIVE_EVERY == FAILOVER_REMAINDER;
-    scenario.has_hook = scenario.has_registers && !seed.is_multiple_of(2);
-    scenario.has_vnodes = seed % VNODES_EVERY == 2;
+/// Returns the combined run of a seed.
+pub(super) fn draw(seed: u64, selection: &Selection) -> anyhow::Result<Plan> {
+    Ok(SwarmPlan::draw(seed, selection)?.into_plan(seed))
+}
 
-    scenario.episodes = chosen.to_vec();
-    while chosen.is_empty() && scenario.episodes.len() < EPISODES {
-        // Random faults are the most varied episode, so they get a greater share.
-        let mut all = Episode::value_variants().to_vec();
-        all.retain(|episode| !matches!(episode, Episode::UpgradeApplication | Episode::ReplaceMember));
-        let episode = if rng.chance(0.15) { Episode::Faults } else { all[rng.index(all.len())] };
-        if episode != Episode::RestoreAndLink && scenario.allows(episode) {
-            scenario.episodes.push(episode);
-        }
+impl SwarmPlan {
+    pub(super) fn into_plan(self, seed: u64) -> Plan {
+        let scenario = Scenario {
+            focus: Focus::Product,
+            shape: self.shape(),
+            has_registers: self.data.iter().any(|data| data.needs_registers()),
+            collects_tombstones: self.knobs.is_on(Knob::ShortGrace),
+            episodes: [Episode::Swarm].into_iter().chain(self.episodes()).collect(),
+            swarm: self,
+        };
+        scenario.into_plan(seed, Schedule::default())
     }
-    if chosen.is_empty() && (scenario.collects_tombstones || rng.chance(0.15)) {
-        scenario.episodes.push(Episode::RestoreAndLink);
-    } else if chosen.is_empty() && scenario.allows(Episode::UpgradeApplication) && rng.chance(0.2) {
-        scenario.episodes.push(Episode::UpgradeApplication);
-    } else if chosen.is_empty() && scenario.allows(Episode::ReplaceMember) && rng.chance(0.2) {
-        scenario.episodes.push(Episode::ReplaceMember);
-    }
-
-    scenario.into_plan(seed, Schedule::default())
 }
 
 impl Scenario {
@@ -142,49 +109,29 @@ impl Scenario {
         Self {
             focus,
             shape,
+            swarm: SwarmPlan::default(),
             has_registers: false,
-            has_archive: false,
-            has_failover: false,
-            has_hook: false,
-            has_vnodes: false,
             collects_tombstones: false,
             episodes: Vec::new(),
         }
     }
 
+    /// Returns the swarm of a run of the whole product.
+    pub(super) fn swarm(&self) -> Option<&SwarmPlan> {
+        matches!(self.focus, Focus::Product).then_some(&self.swarm)
+    }
+
+    fn has(&self, data: DataKind) -> bool {
+        self.swarm.data.contains(&data)
+    }
+
+    /// Whether the quorums of all reads and writes in the run overlap.
+    fn has_current_reads(&self) -> bool {
+        self.episodes == [Episode::Swarm] && self.swarm.contract().freshness == Freshness::Current
+    }
+
     fn into_plan(self, seed: u64, schedule: Schedule) -> Plan {
         Plan { shape: self.shape, schedule, changes: Vec::new(), combined: Some(self), ..Plan::draw(seed) }
-    }
-
-    fn without_episodes(rng: &mut Rng) -> Self {
-        let nodes = [3, 3, 3, 3, 3, 3, 4, 4, 4, 4, 5, 6][rng.index(12)];
-        let bits = Bits::of_count(if rng.chance(0.8) { 8 } else { 16 }).unwrap_or(Bits::DEFAULT);
-        Self {
-            has_registers: rng.chance(0.8),
-            collects_tombstones: rng.chance(0.1),
-            ..Self::new(Focus::Product, Shape { nodes, bits, replicas: 3 })
-        }
-    }
-
-    /// Whether `episode` stays inside the fault model if it follows the episodes so far.
-    fn allows(&self, episode: Episode) -> bool {
-        use Episode::*;
-        let changes_members = |episode: &Episode| matches!(episode, Faults | JoinWithNodeDown | LoseMajority);
-        match episode {
-            Backup | RestoreInPlace | RestoreIntoNew | RefreshStaging | RestoreAndLink | Recover => true,
-            ChangeAddresses | ChangeRing => true,
-            // Each rack needs a replica of every key, and two nodes.
-            RacksFailInTurn => self.shape.nodes >= 4 && !self.episodes.iter().any(changes_members),
-            // A disk from before a collection has keys set aside for the operator.
-            WitnessedRollback => !self.collects_tombstones,
-            // With registers, restarted voters can't fork the state unless an operator wrongly confirms them.
-            UnwitnessedRollback => !self.collects_tombstones && !self.has_registers,
-            // Runs without registers have a bucket with one replica, which these would destroy or make unavailable.
-            Faults | Rebuild | JoinWithNodeDown | CorruptBlocks | LoseChunk | HangDisk
-            | UpgradeApplication => self.has_registers,
-            // These remove a node by force or accept a loss, and the cluster waits for such data only for a grace period.
-            LoseRange | LoseMajority | ReplaceMember => self.has_registers && !self.collects_tombstones,
-        }
     }
 }
 
@@ -192,49 +139,15 @@ impl fmt::Display for Scenario {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{} nodes, {} partitions", self.shape.nodes, self.shape.bits.count())?;
         match &self.focus {
-            Focus::Product | Focus::Objects => {}
-            Focus::Replication(plan) => return write!(out, ", {} replicas; {plan}", self.shape.replicas),
-            Focus::Registers(plan) => return write!(out, ", {} replicas, {plan}", self.shape.replicas),
-            Focus::Automation(plan) => return write!(out, ", {plan}"),
+            Focus::Product | Focus::Objects => Ok(()),
+            Focus::Replication(plan) => write!(out, ", {} replicas; {plan}", self.shape.replicas),
+            Focus::Registers(plan) => write!(out, ", {} replicas, {plan}", self.shape.replicas),
+            Focus::Automation(plan) => write!(out, ", {plan}"),
             Focus::Vnodes(rounds) => {
                 let mut changes =
                     rounds.iter().flat_map(|round| round.changes.iter().map(|it| round.in_schedule(*it)));
-                return changes.try_for_each(|change| write!(out, "; {change}"));
+                changes.try_for_each(|change| write!(out, "; {change}"))
             }
-        }
-
-        if !self.has_registers {
-            write!(out, ", no registers")?;
-        }
-        if self.has_archive {
-            write!(out, ", a versioned S3 bucket")?;
-        }
-        if self.has_failover {
-            write!(out, ", a failover")?;
-        }
-        if self.has_hook {
-            write!(out, ", a hook")?;
-        }
-        if self.has_vnodes {
-            write!(out, ", vnodes with their own state")?;
-        }
-        if self.collects_tombstones {
-            write!(out, ", tombstones are collected")?;
-        }
-        self.episodes.iter().try_for_each(|episode| write!(out, "; {episode:?}"))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_hundred_seeds_draw_every_episode() {
-        let drawn: Vec<_> =
-            (0..100).flat_map(|seed| draw(seed, &[], false).combined.unwrap().episodes).collect();
-        for episode in Episode::value_variants() {
-            assert!(drawn.contains(episode), "{episode:?}");
         }
     }
 }

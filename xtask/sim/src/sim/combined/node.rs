@@ -3,22 +3,35 @@
 use super::{
     Focus, Scenario,
     episodes::{Cell, vnodes},
+    site::Run,
+    swarm::{DataKind, Knob},
     tasks::Probe,
     workloads::{
         Failure,
         entities::{Journal, Player},
+        groups::Groups,
     },
 };
+use axum::Router;
 use metrics::NoopRecorder;
+use rondel_admin::serve::{StatusCache, StatusVnode, simulated_router};
 use rondel_core::{Cluster, node::Builder};
 use rondel_dt::DtVnode;
 use rondel_dynamodb::TableStore;
-use rondel_kv::{ConsistentObject, KvVnode, VnodeConfig};
+use rondel_kv::{ConsistentObject, Hooks, KvVnode, Limits, VnodeConfig};
 use rondel_search::Search;
-use rondel_server::{backup::Backups, links::CarriesBuckets, services::ServiceRegistry};
+use rondel_server::{
+    Guard, NodeServices, backup::Backups, copies, links::CarriesBuckets, services::ServiceRegistry,
+};
 use rondel_spool::Spool;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 use tokio::sync::oneshot;
+
+/// The name of a pre-commit and a post-commit hook, which change nothing.
+pub(super) const IDLE_HOOK: &str = "idle";
 
 /// The clients of one process of a node.
 pub(super) struct Node {
@@ -30,15 +43,23 @@ pub(super) struct Node {
     tables: Option<TableStore>,
     pub(super) search: Search,
     pub(super) backups: Backups,
+    /// Whether a small object can exceed the limits on size or siblings.
+    pub(super) has_low_limits: bool,
+    /// Whether each bucket keeps the `n_val` of its workload.
+    pub(super) has_fixed_n_vals: bool,
+    registry: ServiceRegistry,
+    admin_router: OnceLock<Router>,
 }
 
 impl Node {
     /// Adds only the services that a run needs, since even an idle one takes part in handoff and anti-entropy.
-    pub(super) fn add_vnodes(builder: Builder, scenario: &Scenario) -> Builder {
+    pub(super) fn add_vnodes(builder: Builder, run: &Run) -> Builder {
+        let scenario = &run.scenario;
         let add_buckets =
             |builder: Builder| builder.service::<KvVnode>(VnodeConfig::default()).service::<DtVnode>(());
         let builder = match scenario.focus {
             Focus::Product => rondel_s3::add_services(add_buckets(builder).register::<ConsistentObject>())
+                .service::<StatusVnode>(StatusCache::default())
                 .task::<Probe>()
                 .entity::<Journal>()
                 .entity::<Player>()
@@ -52,19 +73,25 @@ impl Node {
             Focus::Registers(_) => builder.register::<Cell>(),
             Focus::Vnodes(_) => vnodes::add_services(builder),
         };
-        let builder = if scenario.has_vnodes { vnodes::add_services(builder) } else { builder };
-        if scenario.has_registers { rondel_dynamodb::add_services(builder) } else { builder }
+        scenario.swarm.data.iter().fold(builder, |builder, data| match data {
+            DataKind::Vnodes => vnodes::add_services(builder),
+            DataKind::Groups => builder.service::<Groups>(run.groups.clone()),
+            DataKind::Tables => rondel_dynamodb::add_services(builder),
+            _ => builder,
+        })
     }
 
     /// Starts the services' background work. Call it once per process.
     pub(super) fn start(number: u32, cluster: Cluster, scenario: &Scenario) -> Self {
-        let kv = rondel_kv::Client::new(&cluster, rondel_kv::Config::default());
+        let kv_config = kv_config(scenario);
+        let has_low_limits = kv_config.limits != Limits::default();
+        let kv = rondel_kv::Client::new(&cluster, kv_config);
         let dt = rondel_dt::Client::new(&cluster, rondel_dt::Config::default());
         let s3 = matches!(scenario.focus, Focus::Product).then(|| {
             let spool = Spool::new(cluster.env(), cluster.data_dir(), 0, &NoopRecorder);
             rondel_s3::Store::start_with_spool(&cluster, s3_config(), spool)
         });
-        let tables = scenario.has_registers.then(|| TableStore::start(&cluster, &NoopRecorder));
+        let tables = scenario.has(DataKind::Tables).then(|| TableStore::start(&cluster, &NoopRecorder));
         let search_config = rondel_search::Config { recorder: Arc::new(NoopRecorder), disk_reserve_bytes: 0 };
         let search = Search::start(&cluster, search_config);
 
@@ -77,8 +104,36 @@ impl Node {
         }
         cluster.keep_links(Arc::new(CarriesBuckets::from_registry(&registry)));
         rondel_server::cleanup::start(&registry, rondel_access::Access::new(&cluster, false));
-        let backups = Backups::from_registry(&registry);
-        Self { number, cluster, kv, dt, s3, tables, search, backups }
+        if scenario.swarm().is_some() {
+            cluster.env().worker("n-val-change").spawn(registry.clone(), copies::run_with_registry);
+        }
+
+        Self {
+            number,
+            cluster,
+            kv,
+            dt,
+            s3,
+            tables,
+            search,
+            backups: Backups::from_registry(&registry),
+            has_low_limits,
+            has_fixed_n_vals: !scenario.swarm.changes_n_val(),
+            registry,
+            admin_router: OnceLock::new(),
+        }
+    }
+
+    /// Returns the routes of the node's admin listener. Security is off.
+    pub(super) fn admin_router(&self) -> Router {
+        let build = || {
+            let mut services =
+                NodeServices::new(&self.cluster, self.kv.clone(), Guard::open(self.cluster.env()));
+            services.registry = self.registry.clone();
+            services.search = Some(self.search.clone());
+            simulated_router(Arc::new(services))
+        };
+        self.admin_router.get_or_init(build).clone()
     }
 
     pub(super) fn s3(&self) -> &rondel_s3::Store {
@@ -107,6 +162,17 @@ pub(super) fn spawn_request<T: Send + 'static>(
     let (respond, response) = oneshot::channel();
     process.env().spawn("client", async move { drop(respond.send(request.await)) });
     response
+}
+
+fn kv_config(scenario: &Scenario) -> rondel_kv::Config {
+    let knobs = &scenario.swarm.knobs;
+    let limits = Limits {
+        object_bytes_max: knobs.get(Knob::ObjectBytes).into(),
+        siblings_max: knobs.get(Knob::Siblings),
+    };
+    let hooks = Hooks::default().pre_commit(IDLE_HOOK, |_, _, content| Ok(content));
+    let hooks = hooks.post_commit(IDLE_HOOK, |_, _, _| {});
+    rondel_kv::Config { limits, hooks, ..rondel_kv::Config::default() }
 }
 
 /// Gives small objects several chunks and parts, and makes the collector race with readers and writers.

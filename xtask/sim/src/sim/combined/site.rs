@@ -8,10 +8,12 @@ use super::{
     disturbances::{Disturbance, Disturbances},
     failover::Route,
     hook::Hook,
-    ledger::{Key, KeyRecord, Ledger, Semantics, Version},
+    ledger::{Key, KeyRecord, Ledger, Version},
+    load::Pace,
     node::Node,
+    swarm::{DataKind, Knob, SeedReach},
     tables::TableHistory,
-    workloads::{self, BANK, Objects, PLAIN, Workload, entities::JournalHistories},
+    workloads::{self, BANK, Objects, PLAIN, Workload, entities::JournalHistories, groups},
 };
 use crate::sim::{
     pairs::Answers,
@@ -21,7 +23,7 @@ use crate::sim::{
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use rondel_core::{
-    env::{CallbackFaults, Rng},
+    env::{CallbackFaults, Env, Rng},
     node::{Founding, NodeConfig, Origin},
     store::{EarlierFormat, StoreOptions},
     testing::{Control, Shape, TestCluster, ip},
@@ -45,6 +47,9 @@ const POLL_EVERY: Duration = Duration::from_secs(1);
 /// How soon after a node's start its services start.
 const SUPERVISE_EVERY: Duration = Duration::from_millis(100);
 
+/// The number of the operator's machine. No cluster has it.
+const OPERATOR: u32 = 97;
+
 /// The ports for requests and for bulk transfers, before any change of address.
 const PORTS: [u16; 2] = [7000, 7001];
 
@@ -57,7 +62,7 @@ pub(super) struct Run {
     pub(super) plan: Plan,
     pub(super) scenario: Scenario,
     pub(super) workloads: Vec<Arc<dyn Workload>>,
-    /// The bucket of the bank, in runs with registers.
+    /// The bucket of the bank, in runs with transactions.
     pub(super) accounts: Option<Arc<Objects>>,
     pub(super) bank_rng: Mutex<Rng>,
     pub(super) entity_rng: Mutex<Rng>,
@@ -69,6 +74,10 @@ pub(super) struct Run {
     /// The changes to each node's configuration, which apply at its next start.
     pub(super) overrides: Mutex<BTreeMap<u32, Overrides>>,
     pub(super) outbox: Outbox,
+    pub(super) groups: groups::Replicas,
+    pub(super) pace: Pace,
+    pub(super) reach: Mutex<SeedReach>,
+    operator_env: OnceLock<Env>,
     disturbances: Mutex<Disturbances>,
     last_version: AtomicU32,
 }
@@ -113,21 +122,30 @@ impl Run {
             plan: plan.clone(),
             scenario: scenario.clone(),
             workloads: match scenario.focus {
-                Focus::Product => workloads::all(scenario.has_registers),
-                Focus::Replication(_) => vec![Arc::new(Objects::new(PLAIN, Semantics::Siblings, 3))],
+                Focus::Product => workloads::all(scenario),
+                Focus::Replication(_) => vec![Arc::new(Objects::new(PLAIN, DataKind::Objects, 3))],
                 Focus::Objects | Focus::Registers(_) | Focus::Vnodes(_) | Focus::Automation(_) => Vec::new(),
             },
             accounts: scenario
-                .has_registers
-                .then(|| Arc::new(Objects::new(BANK, Semantics::Linearizable, 3))),
+                .has(DataKind::Transactions)
+                .then(|| Arc::new(Objects::new(BANK, DataKind::Transactions, 3))),
             remote: OnceLock::new(),
             answers: Mutex::default(),
             attempts: Attempts::default(),
             overrides: Mutex::default(),
             outbox: Outbox::default(),
+            groups: groups::Replicas::default(),
+            pace: Pace::default(),
+            operator_env: OnceLock::new(),
+            reach: Mutex::default(),
             disturbances: Mutex::default(),
             last_version: AtomicU32::new(0),
         }
+    }
+
+    /// Returns the operator's machine, which no fault reaches.
+    pub(super) fn operator_env(&self) -> Env {
+        self.operator_env.get_or_init(|| self.control.node_env(OPERATOR)).clone()
     }
 
     pub(super) fn next_version(&self) -> Version {
@@ -174,6 +192,13 @@ impl Run {
                 config.store.scrub_pause = Duration::from_secs(30);
                 if shape.nodes >= 4 {
                     config.zone = format!("rack-{}", node % 2);
+                }
+
+                let knobs = &self.scenario.swarm.knobs;
+                config.deadline_max = config.deadline_max.min(knobs.seconds(Knob::DeadlineS));
+                config.exchange_every = knobs.seconds(Knob::ExchangeS);
+                if knobs.is_on(Knob::SmallStore) {
+                    self.plan.configure_store(config);
                 }
             }
             // Its faults give copies of a node other addresses.
@@ -229,12 +254,12 @@ impl Site {
     }
 
     fn machines(run: &Arc<Run>, shape: Shape, first: u32) -> TestCluster {
-        let scenario = run.scenario.clone();
-        let plan = run.plan.clone();
-        let shared = run.clone();
+        let [for_services, for_config] = [run; 2].map(Arc::clone);
         let outbox = run.scenario.episodes.contains(&Episode::UpgradeApplication).then(|| run.outbox.clone());
         // In a quarter of the runs, the founders start with B-trees, and convert them at their next start.
-        let btree_starts = if run.plan.seed % 4 == 1 { shape.nodes } else { 0 };
+        let has_btrees =
+            run.scenario.swarm().map_or(run.plan.seed % 4 == 1, |it| it.knobs.is_on(Knob::Btrees));
+        let btree_starts = if has_btrees { shape.nodes } else { 0 };
         let starts = AtomicU32::new(0);
         let recorder = Arc::new(run.attempts.repeated_forwards.clone());
         TestCluster::with_config(
@@ -245,16 +270,16 @@ impl Site {
                 let has_btrees = starts.fetch_add(1, Ordering::Relaxed) < btree_starts;
                 options.earlier_format = has_btrees.then_some(EarlierFormat::Blocks);
                 let builder = builder.store_options(options).recorder(recorder.clone());
-                let builder = match scenario.focus {
-                    Focus::Objects => plan.add_object_services(builder),
-                    _ => Node::add_vnodes(builder, &scenario),
+                let builder = match for_services.scenario.focus {
+                    Focus::Objects => for_services.plan.add_object_services(builder),
+                    _ => Node::add_vnodes(builder, &for_services),
                 };
                 match &outbox {
                     Some(outbox) => Release::First.add_to(builder, outbox),
                     None => builder,
                 }
             },
-            move |node, config| shared.configure(shape, node, config),
+            move |node, config| for_config.configure(shape, node, config),
         )
         .numbered_from(first)
     }

@@ -7,6 +7,7 @@ use super::{
     disturbances::Disturbance,
     site::{CheckResult, DETECTION, Site, eventually, failed},
 };
+use crate::sim::combined::swarm::DataKind;
 use rondel_core::{
     Cluster,
     env::Rng,
@@ -98,7 +99,7 @@ impl Probes {
         self.names.clear();
         self.skew = Duration::ZERO;
         let within_ms = match episode {
-            _ if !site.run.scenario.has_registers => return Ok(()),
+            _ if !site.run.scenario.has(DataKind::Tasks) => return Ok(()),
             // The run leaves this cluster behind.
             Episode::RestoreIntoNew | Episode::RestoreAndLink => return Ok(()),
             Episode::LoseMajority => 60_000,
@@ -201,14 +202,11 @@ fn has_subtle_faults(episode: Episode) -> bool {
     use Episode::*;
     matches!(
         episode,
-        Faults | UpgradeApplication | HangDisk | CorruptBlocks | LoseRange | LoseMajority | Recover
+        Swarm | UpgradeApplication | HangDisk | CorruptBlocks | LoseRange | LoseMajority | Recover
     )
 }
 
 /// Whether all nodes stay up and connected.
 fn is_faultless(episode: Episode) -> bool {
-    matches!(
-        episode,
-        Episode::ChangeRing | Episode::LoseChunk | Episode::RestoreInPlace | Episode::RefreshStaging
-    )
+    matches!(episode, Episode::LoseChunk | Episode::RestoreInPlace | Episode::RefreshStaging)
 }

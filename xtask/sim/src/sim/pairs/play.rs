@@ -7,7 +7,7 @@ use super::{
     work::{Answers, Phase, Work, bucket, key_of, name_of},
 };
 use crate::sim::{
-    combined::{AttemptCounts, JudgedCounts, TimeCounts},
+    combined::{AttemptCounts, JudgedCounts, SeedReach, TimeCounts},
     history,
     operator::{self, Change},
     plan::Plan,
@@ -75,6 +75,7 @@ pub(crate) struct Course {
     pub(crate) judged: JudgedCounts,
     pub(crate) time_counts: TimeCounts,
     pub(crate) attempts: AttemptCounts,
+    pub(crate) reach: SeedReach,
     /// The outcomes of a run on registers, and each key's operations.
     pub(crate) register_outcomes: Counts,
     pub(crate) register_histories: BTreeMap<u32, Vec<Operation>>,

@@ -40,7 +40,7 @@ impl Bank<'_> {
                         _ => self.race().await?,
                     }
                 }
-                self.site.run.control.sleep(Duration::from_secs(1)).await;
+                self.site.run.control.sleep(self.site.run.pace.heavy(Duration::from_secs(1))).await;
             }
             CheckResult::Ok(())
         };

@@ -125,8 +125,13 @@ impl Bank<'_> {
         version: Option<Version>,
     ) -> CheckResult {
         let context = statement.contexts[key as usize].as_ref().map(Context::to_bytes);
-        let update =
-            Update { key, version, read: Some(Reading { context, ..Reading::default() }), request_id: None };
+        let update = Update {
+            key,
+            version,
+            read: Some(Reading { context, ..Reading::default() }),
+            is_conditional: false,
+            request_id: None,
+        };
         let write = async |objects: Arc<Objects>, node: Arc<Node>| {
             objects.write(&node, update, Quorum::Default).await
         };

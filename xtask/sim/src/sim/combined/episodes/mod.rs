@@ -6,7 +6,7 @@ mod automation;
 mod backups;
 mod consensus;
 mod damage;
-mod faults;
+pub(super) mod faults;
 mod files;
 mod health;
 mod impaired;
@@ -28,15 +28,12 @@ pub(in crate::sim) use replication::plan::draw as draw_links;
 pub(in crate::sim) use vnodes::draw as draw_vnodes;
 
 use super::{client::Contract, driver::Driver, site::CheckResult};
-use clap::ValueEnum;
 
 /// One step of a run. It begins at a checkpoint, and ends with all members running.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::sim) enum Episode {
-    /// Random faults of networks, processes, clocks and disks, during a membership change
-    Faults,
-    /// The ring is split, its fallbacks are bounded, or a capacity changes
-    ChangeRing,
+    /// Drawn faults and commands overlap while clients work. Every run of the whole product begins with it
+    Swarm,
     /// Members restart with other addresses
     ChangeAddresses,
     /// One node slowly rebuilds a data file and its search index
@@ -81,7 +78,7 @@ impl Episode {
     /// Whether the episode keeps its cluster, and a majority of the stores, so that a store on vnodes must lose nothing.
     pub(super) fn keeps_vnodes(self) -> bool {
         use Episode::*;
-        matches!(self, Faults | ChangeRing | ChangeAddresses | Rebuild | JoinWithNodeDown | RacksFailInTurn)
+        matches!(self, Swarm | ChangeAddresses | Rebuild | JoinWithNodeDown | RacksFailInTurn)
             || matches!(self, Backup | RestoreInPlace | HangDisk | WitnessedRollback | UpgradeApplication)
     }
 }
@@ -90,8 +87,7 @@ impl Driver {
     pub(super) async fn perform(&mut self, episode: Episode) -> CheckResult {
         let under_faults = self.pick(&[Contract::OWNERS, Contract::SLOPPY]);
         match episode {
-            Episode::Faults => self.inject_faults(under_faults).await,
-            Episode::ChangeRing => self.with_clients(Contract::FAULTLESS, Self::change_ring).await,
+            Episode::Swarm => self.swarm().await,
             Episode::ChangeAddresses => self.with_clients(under_faults, Self::change_addresses).await,
             Episode::Rebuild => self.rebuild().await,
             Episode::JoinWithNodeDown => self.join_with_node_down().await,

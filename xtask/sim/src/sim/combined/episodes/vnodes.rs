@@ -114,7 +114,7 @@ impl Driver {
         let ledger = VnodeLedger::new(site);
         for (index, round) in rounds.iter().enumerate() {
             let faults = round.faults(&self.run.plan.schedule);
-            let caretaker = site.spawn_caretaker(round, &faults);
+            let caretaker = site.spawn_caretaker(&round.changes, &faults);
             let is_over = Cell::new(false);
             let played = async {
                 let finished = async {

@@ -1,6 +1,7 @@
 //! The table in backups. A restore repeats old values, so it runs between two histories, while no client does.
 
 use super::history::{Contents, KEYS, contents_of, value_of};
+use crate::sim::combined::swarm::DataKind;
 use crate::sim::combined::{
     Episode,
     driver::Driver,
@@ -23,7 +24,7 @@ impl TableBackup {
     /// Adds the backup to the history, as a read of each item.
     pub(in crate::sim::combined) fn observe(&self, site: &Site, began: Duration) -> CheckResult {
         let contents = self.contents()?;
-        for key in (0..KEYS).filter(|_| site.run.scenario.has_registers) {
+        for key in (0..KEYS).filter(|_| site.run.scenario.has(DataKind::Tables)) {
             let read = Access::check(key, contents.get(&key).map(value_of));
             site.table_client().record(began, vec![read], Outcome::Committed);
         }
@@ -75,7 +76,8 @@ impl Driver {
         use Episode::*;
         let restores =
             matches!(episode, RestoreInPlace | RestoreIntoNew | RestoreAndLink | LoseRange | LoseMajority);
-        let Some(backup) = self.backup.as_ref().filter(|_| restores && self.run.scenario.has_registers)
+        let Some(backup) =
+            self.backup.as_ref().filter(|_| restores && self.run.scenario.has(DataKind::Tables))
         else {
             return Ok(());
         };

@@ -15,6 +15,7 @@ use super::{
     client::{Checked, retry},
     site::{CheckResult, DETECTION, Site, eventually, failed},
 };
+use crate::sim::combined::swarm::DataKind;
 use futures_util::future::try_join3;
 use history::{Contents, KEYS, contents_of};
 use rondel_dynamodb::{
@@ -49,13 +50,17 @@ impl Site {
 
     /// Writes an item that no background client changes, so that only a salvage can undo its loss.
     pub(super) async fn write_resting_item(&self) -> CheckResult {
+        if !self.run.scenario.has(DataKind::Tables) {
+            return Ok(());
+        }
+
         let key = self.table.lock().resting_key;
         self.table_client().overwrite([key]).await
     }
 
     /// Creates and fills the table, in runs that have one.
     pub(super) async fn create_table(&self) -> CheckResult {
-        if !self.run.scenario.has_registers {
+        if !self.run.scenario.has(DataKind::Tables) {
             return Ok(());
         }
 
@@ -71,7 +76,7 @@ impl Site {
         episode: Option<Episode>,
         procedure: impl Future<Output = CheckResult>,
     ) -> CheckResult {
-        if !self.run.scenario.has_registers
+        if !self.run.scenario.has(DataKind::Tables)
             || matches!(episode, Some(Episode::RestoreIntoNew | Episode::RestoreAndLink))
         {
             return procedure.await;
@@ -89,7 +94,7 @@ impl Site {
             let mut rng = self.run.table_rng.lock().fork();
             while !is_over.get() {
                 client.step(&keys[2..], &mut rng).await?;
-                self.run.control.sleep(rng.between(Duration::ZERO, PAUSE_MAX)).await;
+                self.run.control.sleep(rng.between(Duration::ZERO, self.run.pace.heavy(PAUSE_MAX))).await;
             }
             Ok(())
         };

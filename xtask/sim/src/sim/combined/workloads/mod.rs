@@ -3,29 +3,34 @@
 //! A service joins the combined runs with a [`Workload`] in [`all`], and its vnodes and client in [`Node`]. The clients,
 //! the ledger and all episodes then cover it.
 
+mod crdts;
 pub(super) mod entities;
-mod maps;
+pub(super) mod groups;
 mod objects;
 pub(super) mod s3;
 mod search;
 
-pub(super) use maps::BUCKET as MAPS;
+pub(super) use crdts::MAPS;
 pub(super) use objects::{Objects, VERSION_INDEX};
 
 use super::{
+    Scenario,
     backup::Backup,
     feeds::FeedSource,
     ledger::{Key, Semantics, Version, Versions},
     node::Node,
     site::{CheckResult, Site},
+    swarm::{DataKind, Knob},
 };
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
+use rondel_backup::RowContent;
 use rondel_core::{
     proto::id::RequestId,
     request::{Need, RequestError},
 };
+use rondel_kv::{Bucket, OBJECT_BYTES_MAX};
 use std::{sync::Arc, time::Duration};
 
 /// Keys of each workload. Few, so that overwrites, deletes and restores meet on the same key.
@@ -69,6 +74,9 @@ pub(super) trait Workload: Send + Sync {
     /// Returns the versions of a key in a backup.
     fn backed_up(&self, backup: &Backup, key: Key) -> Result<Versions, Failure>;
 
+    /// Returns the versions in what `rondel backup get` shows of a key. `data` is that of an S3 object.
+    fn saved(&self, content: &RowContent, data: &[u8]) -> Result<Versions, Failure>;
+
     /// Returns how a change feed shows the keys, if the service offers feeds.
     fn feed_source(&self) -> Option<&dyn FeedSource> {
         None
@@ -90,12 +98,27 @@ pub(super) trait Workload: Send + Sync {
 pub(super) struct Profile {
     /// The name of the workload and of its bucket.
     pub(super) name: &'static str,
+    /// The bucket's type, or `None` for a service without buckets.
+    pub(super) bucket_type: Option<&'static str>,
+    pub(super) data: DataKind,
     pub(super) semantics: Semantics,
+    /// The replication factor, unless an action has changed it.
     pub(super) n_val: u8,
     /// Whether a put needs no preceding read.
     pub(super) has_blind_puts: bool,
     /// Whether a listing can select a group.
     pub(super) has_queries: bool,
+}
+
+impl Profile {
+    pub(super) fn bucket(&self) -> Option<Bucket> {
+        Bucket::typed(self.bucket_type?, self.name).ok()
+    }
+
+    /// Whether the keys are objects in a bucket that is not consistent.
+    pub(super) fn has_ordinary_objects(&self) -> bool {
+        DataKind::ORDINARY_OBJECTS.contains(&self.data)
+    }
 }
 
 /// The result of a read.
@@ -106,6 +129,8 @@ pub(super) struct Reading {
     pub(super) context: Option<Bytes>,
     /// The version of the sibling with the latest timestamp, unless that is a tombstone.
     pub(super) newest: Option<Version>,
+    /// What a counter has beyond the sum of these versions. Deleted updates can explain it.
+    pub(super) remainder: i128,
     /// When the read was sent. The client sets it.
     pub(super) began: Duration,
 }
@@ -120,6 +145,8 @@ pub(super) enum Receipt {
     Absent,
     /// The response to a delete does not say whether the key had a value.
     DeletedOrAbsent,
+    /// A delete has succeeded on a replica that lacked some of the versions to delete.
+    DeletedInPart,
 }
 
 /// A put or a delete.
@@ -130,6 +157,8 @@ pub(super) struct Update {
     pub(super) version: Option<Version>,
     /// The preceding read; `None` for a blind put.
     pub(super) read: Option<Reading>,
+    /// Whether a put of an ordinary object requires that the key is still as it was read. Without a read, it must be absent.
+    pub(super) is_conditional: bool,
     /// The id that the attempts of a call share.
     pub(super) request_id: Option<RequestId>,
 }
@@ -138,6 +167,8 @@ pub(super) struct Update {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Quorum {
     Default,
+    /// A read of one replica.
+    One,
     /// A sloppy quorum whose writes reach two nodes, and so survive the loss of one.
     TwoNodes,
     /// A majority of the owners, so that reads and writes overlap.
@@ -150,6 +181,8 @@ pub(super) enum Quorum {
 pub(super) enum Failure {
     /// A concurrent write has made the request's condition false.
     Conflict,
+    /// The put exceeds a limit that the seed has lowered. It has had no effect.
+    OverLimit,
     /// The request has failed without an effect.
     Refused(String),
     /// The request has failed, and may have had an effect.
@@ -161,21 +194,25 @@ pub(super) enum Failure {
 }
 
 /// Returns the workloads of a run. S3 is last, since its audit advances the clocks.
-pub(super) fn all(has_registers: bool) -> Vec<Arc<dyn Workload>> {
-    let mut all: Vec<Arc<dyn Workload>> = vec![
-        Arc::new(Objects::new(PLAIN, Semantics::Siblings, 3)),
-        Arc::new(Objects::new("lww", Semantics::LastWriteWins, 3)),
-        Arc::new(maps::Maps::default()),
+pub(super) fn all(scenario: &Scenario) -> Vec<Arc<dyn Workload>> {
+    // Three siblings exceed a lowered limit.
+    let object_bytes = scenario.swarm.knobs.get(Knob::ObjectBytes);
+    let padding = if u64::from(object_bytes) < OBJECT_BYTES_MAX { object_bytes as usize / 3 } else { 0 };
+
+    let all: [Arc<dyn Workload>; 11] = [
+        Arc::new(Objects::new(PLAIN, DataKind::Objects, 3).with_padding(padding)),
+        Arc::new(Objects::new("lww", DataKind::Lww, 3).with_padding(padding)),
+        Arc::new(Objects::typed(scenario.swarm.knobs.get(Knob::TypeRule)).with_padding(padding)),
+        Arc::new(Objects::new("two", DataKind::FewReplicas, 2)),
+        Arc::new(Objects::new("one", DataKind::FewReplicas, 1)),
+        Arc::new(crdts::Crdts::maps()),
+        Arc::new(crdts::Crdts::sets()),
+        Arc::new(groups::GroupWorkload),
         Arc::new(search::Documents::new()),
+        Arc::new(Objects::new(CONSISTENT, DataKind::Consistent, 3)),
+        Arc::new(s3::S3Objects::default()),
     ];
-    if has_registers {
-        all.push(Arc::new(Objects::new(CONSISTENT, Semantics::Linearizable, 3)));
-        all.push(Arc::new(s3::S3Objects::default()));
-    } else {
-        all.push(Arc::new(Objects::new("two", Semantics::Siblings, 2)));
-        all.push(Arc::new(Objects::new("one", Semantics::Siblings, 1)));
-    }
-    all
+    all.into_iter().filter(|workload| scenario.has(workload.profile().data)).collect()
 }
 
 /// Returns the group under which indexes list a version: 0 or 1.
@@ -189,10 +226,15 @@ pub(super) fn parse_key(name: &[u8]) -> Result<Key, Failure> {
 }
 
 impl Quorum {
+    /// Returns R or W.
+    fn replicas(self) -> Option<Need> {
+        if self == Self::One { Some(Need::Count(1)) } else { self.owners() }
+    }
+
     /// Returns PR or PW.
     fn owners(self) -> Option<Need> {
         match self {
-            Self::Default | Self::TwoNodes => None,
+            Self::Default | Self::One | Self::TwoNodes => None,
             Self::Owners => Some(Need::Quorum),
             Self::AllOwners => Some(Need::All),
         }

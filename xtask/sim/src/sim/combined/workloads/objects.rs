@@ -7,10 +7,12 @@ use crate::sim::combined::{
     ledger::{Key, Semantics, Version, Versions},
     node::Node,
     site::{CheckResult, failed},
+    swarm::DataKind,
 };
 use async_trait::async_trait;
 use futures_util::TryStreamExt as _;
 use parking_lot::Mutex;
+use rondel_backup::RowContent;
 use rondel_core::{
     feed::{FeedDefinition, FeedError, RawChange},
     proto::Msg,
@@ -19,9 +21,9 @@ use rondel_core::{
     vnode::Vnode as _,
 };
 use rondel_kv::{
-    Bucket, ConsistentObject, Content, Context, DeleteError, DeleteOptions, Deleted, Direction, GetError,
-    GetOptions, KvVnode, ListOptions, Object, PropsChange, PutError, PutOptions, QueryOptions, RangeSpec,
-    Sibling, Terms, view,
+    Bucket, Condition, ConsistentObject, Content, Context, DeleteError, DeleteOptions, Deleted, Direction,
+    GetError, GetOptions, KvVnode, ListOptions, Object, PropsChange, PutError, PutOptions, QueryOptions,
+    RangeSpec, Sibling, Terms, view,
 };
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -36,19 +38,51 @@ const EXPIRY_TOLERANCE_MS: u64 = 1_000;
 pub(in crate::sim::combined) struct Objects {
     profile: Profile,
     pub(in crate::sim::combined) bucket: Bucket,
-    /// The expiry time that each attempt has given to a version that was written under a TTL.
-    expiries_ms: Mutex<BTreeMap<Version, Vec<u64>>>,
+    /// The properties of a bucket type that the workload creates for itself.
+    type_props: Option<Value>,
+    /// The bytes that each value has beyond its fields.
+    padding: usize,
+    /// The expiry time that each attempt has given to a version. A TTL may be set or removed between two attempts.
+    expiries_ms: Mutex<BTreeMap<Version, Vec<Option<u64>>>>,
 }
 
 impl Objects {
-    pub(in crate::sim::combined) fn new(name: &'static str, semantics: Semantics, n_val: u8) -> Self {
-        let is_consistent = semantics == Semantics::Linearizable;
-        let bucket = if is_consistent { Bucket::typed(CONSISTENT_TYPE, name) } else { Bucket::new(name) };
-        Self {
-            profile: Profile { name, semantics, n_val, has_blind_puts: !is_consistent, has_queries: true },
-            bucket: bucket.expect("the name is not empty"),
-            expiries_ms: Mutex::default(),
-        }
+    pub(in crate::sim::combined) fn new(name: &'static str, data: DataKind, n_val: u8) -> Self {
+        let (bucket_type, semantics) = match data {
+            DataKind::Consistent | DataKind::Transactions => (CONSISTENT_TYPE, Semantics::Linearizable),
+            DataKind::Lww => ("default", Semantics::LastWriteWins),
+            DataKind::Typed => ("custom", Semantics::Siblings),
+            _ => ("default", Semantics::Siblings),
+        };
+        let profile = Profile {
+            name,
+            bucket_type: Some(bucket_type),
+            data,
+            semantics,
+            n_val,
+            has_blind_puts: semantics != Semantics::Linearizable,
+            has_queries: true,
+        };
+        let bucket = profile.bucket().expect("the names are not empty");
+        Self { profile, bucket, type_props: None, padding: 0, expiries_ms: Mutex::default() }
+    }
+
+    /// Returns objects in a type of their own. `rule` selects a property that only a new type can get.
+    pub(super) fn typed(rule: u32) -> Self {
+        let mut objects = Self::new("things", DataKind::Typed, 3);
+        objects.type_props = Some(match rule {
+            0 => json!({}),
+            1 => json!({ "placement": "bucket" }),
+            _ => {
+                objects.profile.semantics = Semantics::LastWriteWins;
+                json!({ "write_once": true })
+            }
+        });
+        objects
+    }
+
+    pub(super) fn with_padding(self, padding: usize) -> Self {
+        Self { padding, ..self }
     }
 
     pub(super) async fn set_props(&self, node: &Node, props: Value) -> CheckResult {
@@ -67,7 +101,7 @@ impl Objects {
         Content {
             content_type: Some(b"application/json".to_vec()),
             indexes,
-            ..Content::text(json.to_string())
+            ..Content::text(json.to_string() + &" ".repeat(self.padding))
         }
     }
 
@@ -103,16 +137,19 @@ impl Objects {
         if *found != (Content { expires_at_ms: found.expires_at_ms, ..self.content(version) }) {
             return Err(Failure::Wrong(format!("version {version} has the content {found:?}")));
         }
-        match (found.expires_at_ms, self.expiries_ms.lock().get(&version)) {
-            (None, None) => Ok(version),
-            (Some(found), Some(expected))
-                if expected.iter().any(|it| found.abs_diff(*it) <= EXPIRY_TOLERANCE_MS) =>
-            {
-                Ok(version)
-            }
-            (found, expected) => {
-                Err(Failure::Wrong(format!("version {version} expires at {found:?}, not {expected:?}")))
-            }
+
+        // The bank puts its accounts in transactions, without a TTL.
+        let expected = self.expiries_ms.lock().get(&version).cloned().unwrap_or_else(|| vec![None]);
+        let is_right = |expected: &Option<u64>| match found.expires_at_ms.zip(*expected) {
+            Some((found, expected)) => found.abs_diff(expected) <= EXPIRY_TOLERANCE_MS,
+            None => found.expires_at_ms == *expected,
+        };
+        match expected.iter().any(is_right) {
+            true => Ok(version),
+            false => Err(Failure::Wrong(format!(
+                "version {version} expires at {:?}, not {expected:?}",
+                found.expires_at_ms
+            ))),
         }
     }
 }
@@ -124,6 +161,13 @@ impl Workload for Objects {
     }
 
     async fn create(&self, node: &Node) -> CheckResult {
+        if let Some(props) = &self.type_props {
+            let buckets = node.kv.buckets();
+            let created = buckets.create_type(self.bucket.kind(), &props_change(props)).await;
+            created.map_err(failed("creating a type"))?;
+            return buckets.activate_type(self.bucket.kind()).await.map_err(failed("activating a type"));
+        }
+
         match (self.profile.semantics, self.profile.n_val) {
             (Semantics::Linearizable, _) => {
                 // The operator corrects the type before activating it. The discarded `n_val` must leave no trace.
@@ -148,10 +192,12 @@ impl Workload for Objects {
     async fn read(&self, node: &Node, key: Key, quorum: Quorum) -> Result<Reading, Failure> {
         let n_val = node.kv.buckets().props(&self.bucket).map_err(Failure::refused)?.n_val;
         // Some linked clusters have fewer than three slots per partition, which lowers their default `n_val`.
-        if n_val != self.profile.n_val.min(node.cluster.replicas().unwrap_or(u8::MAX)) {
+        if node.has_fixed_n_vals
+            && n_val != self.profile.n_val.min(node.cluster.replicas().unwrap_or(u8::MAX))
+        {
             return Err(Failure::Wrong(format!("the bucket has n_val {n_val}")));
         }
-        let options = GetOptions { r: quorum.owners(), pr: quorum.owners(), ..GetOptions::default() };
+        let options = GetOptions { r: quorum.replicas(), pr: quorum.owners(), ..GetOptions::default() };
         let found = node.kv.get(&self.bucket, key.to_string().as_bytes(), options).await;
         let Some(found) = found? else { return Ok(Reading::default()) };
         let versions = self.versions(&found.siblings)?;
@@ -161,6 +207,11 @@ impl Workload for Objects {
 
     async fn write(&self, node: &Node, update: Update, quorum: Quorum) -> Result<Receipt, Failure> {
         let key = update.key.to_string().into_bytes();
+        let condition = match &update.read {
+            _ if !update.is_conditional => Condition::Always,
+            Some(read) if !read.versions.is_empty() => Condition::Unchanged,
+            _ => Condition::Absent,
+        };
         let context = update.read.and_then(|read| read.context);
         let context = context.map(|bytes| Context::from_bytes(&bytes)).transpose().map_err(Failure::wrong)?;
         let Some(version) = update.version else {
@@ -175,16 +226,19 @@ impl Workload for Objects {
                 Ok(Deleted::Done) => Ok(Receipt::Deleted),
                 Ok(Deleted::Absent) => Ok(Receipt::Absent),
                 Err(DeleteError::Read(error)) => Err(error.into()),
-                Err(DeleteError::Write(error)) => Err(error.into()),
+                Err(DeleteError::Write(error)) => Err(put_failure(node, error)),
             };
         };
 
-        if let Some(ttl) = node.kv.buckets().props(&self.bucket).map_err(Failure::refused)?.ttl {
-            let expiry_ms = node.cluster.env().unix_ms() + ttl.as_secs() * 1_000;
-            self.expiries_ms.lock().entry(version).or_default().push(expiry_ms);
-        }
+        let ttl = node.kv.buckets().props(&self.bucket).map_err(Failure::refused)?.ttl;
+        let expiry_ms = ttl.map(|ttl| node.cluster.env().unix_ms() + ttl.as_secs() * 1_000);
+        self.expiries_ms.lock().entry(version).or_default().push(expiry_ms);
+
         let options = PutOptions {
             context: context.unwrap_or_default(),
+            condition,
+            // The read that checks a condition takes no other quorum from the put.
+            strict: update.is_conditional && quorum.owners().is_some(),
             w: quorum.owners(),
             pw: quorum.owners(),
             node_confirms: quorum.nodes(),
@@ -194,7 +248,8 @@ impl Workload for Objects {
         };
         // A third of the puts are bulk writes, in both groups.
         let kv = if version.is_multiple_of(3) { &node.kv.clone().with_bulk_puts() } else { &node.kv };
-        let stored = kv.put(&self.bucket, Some(&key), self.content(version), options).await?;
+        let stored = kv.put(&self.bucket, Some(&key), self.content(version), options).await;
+        let stored = stored.map_err(|error| put_failure(node, error))?;
         Ok(Receipt::Stored(stored.object.and_then(|object| object.context.token())))
     }
 
@@ -212,7 +267,15 @@ impl Workload for Objects {
     }
 
     fn feed_source(&self) -> Option<&dyn FeedSource> {
-        Some(self)
+        // A feed's prefix does not select the rows of a type with another placement.
+        self.type_props.is_none().then_some(self)
+    }
+
+    fn saved(&self, content: &RowContent, _: &[u8]) -> Result<Versions, Failure> {
+        match content {
+            RowContent::Values(values) => values.iter().map(|value| self.version(value)).collect(),
+            other => Err(Failure::Wrong(format!("an object is saved as {other:?}"))),
+        }
     }
 
     fn backed_up(&self, backup: &Backup, key: Key) -> Result<Versions, Failure> {
@@ -277,6 +340,15 @@ impl From<PutError> for Failure {
             PutError::Request(error) => error.into(),
             other => Self::wrong(other),
         }
+    }
+}
+
+fn put_failure(node: &Node, error: PutError) -> Failure {
+    match error {
+        PutError::TooLarge { .. } | PutError::TooManySiblings { .. } if node.has_low_limits => {
+            Failure::OverLimit
+        }
+        error => error.into(),
     }
 }
 

@@ -8,12 +8,14 @@ use crate::sim::combined::{
     ledger::{Key, Semantics, Version, Versions},
     node::Node,
     site::{CheckResult, Site, eventually, failed},
+    swarm::DataKind,
 };
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{TryStreamExt as _, future::LocalBoxFuture, stream};
 use md5::{Digest as _, Md5};
 use parking_lot::Mutex;
+use rondel_backup::RowContent;
 use rondel_s3::{
     Attributes, Body, Bucket, Completion, Conditions, Error, ListRequest, Owner, Store, VersionId,
     WriteOptions,
@@ -34,7 +36,7 @@ const LAYOUTS: [(usize, bool); 9] = [
     (250, true),
     (1_100, false),
     (150, true),
-    (300, false),
+    (350, false),
     (10, false),
     (350, true),
     (1_750, true),
@@ -53,6 +55,8 @@ impl Workload for S3Objects {
     fn profile(&self) -> Profile {
         Profile {
             name: BUCKET,
+            bucket_type: Some("s3"),
+            data: DataKind::S3,
             semantics: Semantics::Linearizable,
             n_val: 3,
             has_blind_puts: true,
@@ -94,7 +98,10 @@ impl Workload for S3Objects {
 
         match update.version {
             Some(version) => {
-                self.etags.lock().insert(etag_of(&payload(version), layout(version).1), version);
+                // A rewind writes an object in one part, however it was uploaded.
+                for is_multipart in [layout(version).1, false] {
+                    self.etags.lock().insert(etag_of(&payload(version), is_multipart), version);
+                }
                 let options = WriteOptions { conditions, request: update.request_id.map(|_| version.into()) };
                 let is_multipart = layout(version).1;
                 put(
@@ -141,6 +148,10 @@ impl Workload for S3Objects {
 
     fn backed_up(&self, backup: &Backup, key: Key) -> Result<Versions, Failure> {
         backup.s3_objects(BUCKET, key).map(version_of).collect()
+    }
+
+    fn saved(&self, _: &RowContent, data: &[u8]) -> Result<Versions, Failure> {
+        Ok([version_of(data)?].into())
     }
 
     async fn maintain(&self, node: &Node) -> Result<(), Failure> {
@@ -261,6 +272,12 @@ impl From<Error> for Failure {
             _ => Self::wrong(error),
         }
     }
+}
+
+/// Whether a key has another object than `multipart`, but of its size, and that one was uploaded in parts.
+pub(in crate::sim::combined) fn looks_like(held: &Versions, multipart: &Versions) -> bool {
+    let layouts = held.first().copied().map(layout).zip(multipart.first().copied().map(layout));
+    held != multipart && layouts.is_some_and(|((size, _), other)| other == (size, true))
 }
 
 fn layout(version: Version) -> (usize, bool) {

@@ -3,13 +3,15 @@
 use super::{DOCUMENTS, Failure, Objects, Profile, Quorum, Reading, Receipt, Update, Workload, parse_key};
 use crate::sim::combined::{
     backup::Backup,
-    ledger::{Key, Semantics, Versions},
+    ledger::{Key, Versions},
     node::Node,
     site::{CheckResult, Site, eventually, failed},
+    swarm::DataKind,
 };
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
+use rondel_backup::RowContent;
 use rondel_core::{local::LocalRow, proto::id::Position, testing::Spoil};
 use rondel_kv::KvVnode;
 use rondel_search::{Error, QueryText, Request, WINDOW_MAX};
@@ -24,7 +26,7 @@ pub(super) struct Documents(Objects);
 
 impl Documents {
     pub(super) fn new() -> Self {
-        Self(Objects::new(DOCUMENTS, Semantics::Siblings, 3))
+        Self(Objects::new(DOCUMENTS, DataKind::Search, 3))
     }
 
     /// Checks that each index has exactly its node's rows, and answers as a rebuilt one does.
@@ -126,6 +128,10 @@ impl Workload for Documents {
 
     fn backed_up(&self, backup: &Backup, key: Key) -> Result<Versions, Failure> {
         self.0.backed_up(backup, key)
+    }
+
+    fn saved(&self, content: &RowContent, data: &[u8]) -> Result<Versions, Failure> {
+        self.0.saved(content, data)
     }
 
     fn audit<'a>(&'a self, site: &'a Site) -> LocalBoxFuture<'a, CheckResult> {

@@ -78,11 +78,10 @@ impl Driver {
             self.run.overrides.lock().entry(machine).or_default().name = Some(name);
             self.control.disk(machine).restore(&self.control.disk(original).snapshot());
 
-            let scenario = self.run.scenario.clone();
+            let run = self.run.clone();
             let seeds = seeds.clone();
-            copy.cluster.install(machine, move |builder| {
-                Node::add_vnodes(builder, &scenario).seed_hosts(seeds.clone())
-            });
+            copy.cluster
+                .install(machine, move |builder| Node::add_vnodes(builder, &run).seed_hosts(seeds.clone()));
             copy.cluster.start(machine);
         }
         copy

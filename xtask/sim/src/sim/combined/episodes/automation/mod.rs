@@ -204,10 +204,10 @@ impl Fleet<'_> {
     fn prepare_discovery(&self, node: u32) {
         self.site.run.overrides.lock().entry(node).or_default().discovers = true;
         let site = Arc::downgrade(&self.site);
-        let scenario = self.site.run.scenario.clone();
+        let run = self.site.run.clone();
         self.site.cluster.install(node, move |builder| {
             let peers = SitePeers::new(site.clone(), node, &builder);
-            Node::add_vnodes(builder, &scenario).discover(Arc::new(peers))
+            Node::add_vnodes(builder, &run).discover(Arc::new(peers))
         });
     }
 

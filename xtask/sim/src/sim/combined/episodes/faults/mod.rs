@@ -1,5 +1,5 @@
-//! The episode of random faults during a membership change. Its [`rounds`] stay inside the fault model of registers,
-//! which is the narrowest of all services.
+//! Random faults during membership changes. The [`rounds`] stay inside the fault model of registers, which is the narrowest
+//! of all services.
 
 mod caretaker;
 pub(super) mod rounds;
@@ -7,12 +7,11 @@ mod upgrade;
 
 use crate::sim::{
     combined::{
-        client::Contract,
         disturbances::Disturbance,
         driver::Driver,
         site::{CheckResult, DETECTION, LIVENESS_MAX, Site, within},
     },
-    operator,
+    operator::Change,
 };
 use caretaker::{Caretaker, change_members};
 use futures_util::future::join;
@@ -23,42 +22,14 @@ use rondel_core::{
         nemesis::{FaultKind, Schedule},
     },
 };
-use rounds::{Members, Round, is_rollback};
+use rounds::Round;
 use std::time::Duration;
 
 const WORKER_CRASHES: u32 = 4;
 
 impl Driver {
-    pub(super) async fn inject_faults(&mut self, contract: Contract) -> CheckResult {
-        let site = self.site.clone();
-        let mut members = Members {
-            current: site.cluster.nodes(),
-            next: self.next_node,
-            n: 3,
-            has_short_grace: self.run.scenario.collects_tombstones,
-        };
-        let (faults, round) = members.draw_round(Duration::ZERO, &mut self.rng);
-        self.next_node = members.next;
-        self.expect_faults(&faults);
-        let contract = if faults.0.iter().any(is_rollback) { Contract::SLOPPY } else { contract };
-
-        let caretaker = site.spawn_caretaker(&round, &faults);
-        let play = async |_: &mut Self| {
-            let link = Link::default();
-            join(site.play_round(&round, &faults, &link), site.crash_workers(round.duration())).await.0
-        };
-        let outcome = async {
-            self.with_clients(contract, play).await?;
-            operator::finish(&site.cluster, &round.changes).await?;
-            self.checkpoint().await
-        };
-        let outcome = outcome.await;
-        caretaker.abort();
-        outcome.map_err(|violation| format!("{violation}\n{contract:?}, {:?}\n{faults}", round.changes))
-    }
-
     /// Tells the checkers of the wrong clocks among `faults`, which begin now.
-    fn expect_faults(&mut self, faults: &Schedule) {
+    pub(in crate::sim::combined) fn expect_faults(&mut self, faults: &Schedule) {
         let now = self.control.elapsed();
         // Other faults can keep a node from learning that the clocks were corrected.
         let calm_after =
@@ -75,7 +46,7 @@ impl Driver {
 
 impl Site {
     /// Crashes the workers of random nodes at random times within `period`. They must resume all their work.
-    pub(super) async fn crash_workers(&self, period: Duration) {
+    pub(in crate::sim::combined) async fn crash_workers(&self, period: Duration) {
         let control = &self.run.control;
         let mut rng =
             control.rng(&format!("worker crashes of {:?} at {:?}", self.cluster.nodes(), control.elapsed()));
@@ -89,8 +60,12 @@ impl Site {
     }
 
     /// Starts the operator who repairs the nodes that a round takes out of service. Abort it once the cluster has settled.
-    pub(super) fn spawn_caretaker(&self, round: &Round, faults: &Schedule) -> TaskHandle {
-        self.run.control.spawn("caretaker", Caretaker::new(&self.cluster, faults, &round.changes).run())
+    pub(in crate::sim::combined) fn spawn_caretaker(
+        &self,
+        changes: &[Change],
+        faults: &Schedule,
+    ) -> TaskHandle {
+        self.run.control.spawn("caretaker", Caretaker::new(&self.cluster, faults, changes).run())
     }
 
     /// Injects a round's faults and commits its membership changes. `link` is the network's quality without a fault.

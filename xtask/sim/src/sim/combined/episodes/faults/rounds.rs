@@ -5,7 +5,6 @@
 //!   since one of its nodes may own a majority of the slots.
 //! * No clone of a node runs, since two processes with one identity could make conflicting promises.
 //! * A disk is rolled back only to a state of which the other members know that it is old.
-//! * With a short grace period, no disk is rolled back and no node is removed by force. Deleted values could return.
 
 use crate::sim::{
     operator::{Change, Kind},
@@ -69,8 +68,7 @@ pub(crate) fn is_rollback(fault: &Fault) -> bool {
 
 /// Draws the rounds of a cluster, and one schedule with the faults of all of them.
 pub(crate) fn draw(nodes: u32, n: u8, rng: &mut Rng) -> (Schedule, Vec<Round>) {
-    let mut members =
-        Members { current: (0..nodes).collect(), next: nodes, n: usize::from(n), has_short_grace: false };
+    let mut members = Members { current: (0..nodes).collect(), next: nodes, n: usize::from(n) };
     let (mut schedule, mut rounds) = (Schedule::default(), Vec::new());
     for index in 0..ROUNDS {
         let offset = ROUND_SPACING * index;
@@ -83,23 +81,19 @@ pub(crate) fn draw(nodes: u32, n: u8, rng: &mut Rng) -> (Schedule, Vec<Round>) {
 }
 
 /// The members at the start of a round.
-pub(crate) struct Members {
-    pub(crate) current: Vec<u32>,
+struct Members {
+    current: Vec<u32>,
     /// The number of the next node that joins.
-    pub(crate) next: u32,
+    next: u32,
     /// The replication factor.
-    pub(crate) n: usize,
-    /// Whether tombstones may be collected during a round.
-    pub(crate) has_short_grace: bool,
+    n: usize,
 }
 
 impl Members {
     /// Draws a round and its faults, whose times are relative to the round's start, and applies its membership changes.
-    pub(crate) fn draw_round(&mut self, offset: Duration, rng: &mut Rng) -> (Schedule, Round) {
+    fn draw_round(&mut self, offset: Duration, rng: &mut Rng) -> (Schedule, Round) {
         let mut changes = self.draw_changes(rng);
-        changes.retain(|change| !self.has_short_grace || victim(change.kind).is_none());
         let mut faults = self.draw_faults(&changes, rng);
-        faults.retain(|fault| !self.has_short_grace || !is_rollback(fault));
         let lead_in = make_rollbacks_detectable(&mut faults, &changes);
         changes.iter_mut().for_each(|change| change.at += lead_in);
         self.apply(&changes);

@@ -108,7 +108,7 @@ impl Site {
         let recorder = Arc::new(run.attempts.repeated_forwards.clone());
         self.cluster.install(node, move |builder| {
             let builder = builder.recorder(recorder.clone());
-            release.add_to(Node::add_vnodes(builder, &run.scenario), &run.outbox)
+            release.add_to(Node::add_vnodes(builder, &run), &run.outbox)
         });
     }
 

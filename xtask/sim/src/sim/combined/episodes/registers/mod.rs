@@ -86,7 +86,7 @@ impl RegisterRace<'_> {
     async fn play_round(&mut self, round: &Round) -> CheckResult {
         let site = self.site;
         let faults = round.faults(&site.run.plan.schedule);
-        let caretaker = site.spawn_caretaker(round, &faults);
+        let caretaker = site.spawn_caretaker(&round.changes, &faults);
         let (played, raced) =
             join(site.play_round(round, &faults, &site.run.plan.link), self.race(round)).await;
         played.and(raced)?;

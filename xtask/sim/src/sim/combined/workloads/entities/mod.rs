@@ -11,6 +11,7 @@ pub(in crate::sim::combined) use journal::Journal;
 pub(in crate::sim::combined) use rally::Player;
 
 use super::Failure;
+use crate::sim::combined::swarm::DataKind;
 use crate::sim::combined::{
     Episode,
     client::{Checked, retry},
@@ -38,6 +39,8 @@ const ATTEMPTS: usize = 3;
 const WAKE_IN_MS_MAX: u64 = 4_000;
 /// If a wrong clock has made work due later than this, a client sets the timer again.
 const DUE_IN_MAX: Duration = Duration::from_secs(120);
+/// Longer than a deleted entity keeps its record.
+const RECORD_LIFETIME: Duration = Duration::from_hours(1);
 
 /// The histories of one cluster's journals.
 #[derive(Default)]
@@ -65,7 +68,7 @@ impl Site {
         procedure: impl Future<Output = CheckResult>,
     ) -> CheckResult {
         let leaves_cluster = matches!(episode, Some(Episode::RestoreIntoNew | Episode::RestoreAndLink));
-        if leaves_cluster || !self.run.scenario.has_registers {
+        if leaves_cluster || !self.run.scenario.has(DataKind::Entities) {
             return procedure.await;
         }
 
@@ -79,7 +82,7 @@ impl Site {
                 if rng.chance(0.02) {
                     rally.serve(self).await;
                 }
-                self.run.control.sleep(rng.between(Duration::ZERO, PAUSE_MAX)).await;
+                self.run.control.sleep(rng.between(Duration::ZERO, self.run.pace.heavy(PAUSE_MAX))).await;
             }
             Ok(())
         });
@@ -106,16 +109,17 @@ impl Site {
         Ok(())
     }
 
-    /// Deletes all entities, and checks that no record is left after `procedure`, which should skip some minutes.
+    /// Deletes all entities, and checks that no record is left some time after `procedure`.
     pub(in crate::sim::combined) async fn with_deleted_entities(
         &self,
         procedure: impl Future<Output = CheckResult>,
     ) -> CheckResult {
-        if !self.run.scenario.has_registers {
+        if !self.run.scenario.has(DataKind::Entities) {
             return procedure.await;
         }
         self.delete_entities().await?;
         procedure.await?;
+        self.run.control.skip_time(RECORD_LIFETIME);
 
         let states = self.first_node().await?.cluster.entities::<Journal>().states();
         eventually(&self.run.control, async || {

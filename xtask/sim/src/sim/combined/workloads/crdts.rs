@@ -1,0 +1,214 @@
+//! The CRDT workloads: sets of versions, and the maps of [`tally`], in which each update increments a counter and adds its
+//! version to two sets.
+
+use super::{Failure, Profile, Quorum, Reading, Receipt, Update, Workload, parse_key};
+use crate::sim::{
+    combined::{
+        backup::Backup,
+        feeds::{FeedSource, contains},
+        ledger::{Key, Semantics, Version, Versions},
+        node::Node,
+        site::CheckResult,
+        swarm::DataKind,
+    },
+    tally,
+};
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use rondel_backup::RowContent;
+use rondel_core::{
+    feed::{FeedDefinition, FeedError, RawChange},
+    proto::Msg,
+    request::Options,
+    vnode::Vnode as _,
+};
+use rondel_dt::{Change, Context, DtVnode, Facts, Fetched, Kind, UpdateOptions, Value};
+use std::collections::BTreeMap;
+
+pub(in crate::sim::combined) const MAPS: &str = "maps";
+
+/// The maps that clients delete. The counters of the others are always exact.
+const DELETED_MAPS: [Key; 3] = [1, 2, 3];
+
+pub(super) struct Crdts {
+    bucket: &'static str,
+    kind: Kind,
+    /// The updates that deletes of each key have covered.
+    deleted: Mutex<BTreeMap<Key, Versions>>,
+}
+
+impl Crdts {
+    pub(super) fn maps() -> Self {
+        Self { bucket: MAPS, kind: Kind::Map, deleted: Mutex::default() }
+    }
+
+    pub(super) fn sets() -> Self {
+        Self { bucket: "sets", kind: Kind::Set, deleted: Mutex::default() }
+    }
+
+    fn key(&self, key: Key) -> rondel_dt::Key {
+        rondel_dt::Key::new("default", self.bucket, key.to_string()).expect("the names are short")
+    }
+
+    fn reading(&self, key: Key, found: Option<Fetched>) -> Result<Reading, Failure> {
+        let Some(Fetched { value, context }) = found else { return Ok(Reading::default()) };
+        let (versions, remainder) = contents(value)?;
+
+        // An actor that has missed a delete keeps its whole share, with the amounts of the deleted updates.
+        if remainder != 0 {
+            let deleted = self.deleted.lock().get(&key).cloned().unwrap_or_default();
+            let lowest: i128 = deleted.iter().map(|version| amount(version).min(0)).sum();
+            let highest: i128 = deleted.iter().map(|version| amount(version).max(0)).sum();
+            if !(lowest..=highest).contains(&remainder) {
+                return Err(Failure::Wrong(format!(
+                    "the counter has {remainder} more than {versions:?} give"
+                )));
+            }
+        }
+        Ok(Reading { versions, remainder, context: Some(context.to_bytes()), ..Reading::default() })
+    }
+
+    fn stored_versions(&self, key: Key, facts: Option<Msg<Facts>>) -> Result<Versions, Failure> {
+        Ok(self.reading(key, facts.and_then(|facts| Fetched::from_facts(&facts, self.kind)))?.versions)
+    }
+}
+
+#[async_trait]
+impl Workload for Crdts {
+    fn profile(&self) -> Profile {
+        Profile {
+            name: self.bucket,
+            bucket_type: Some("default"),
+            data: if self.kind == Kind::Map { DataKind::Maps } else { DataKind::Sets },
+            semantics: Semantics::Accumulating,
+            n_val: 3,
+            has_blind_puts: true,
+            has_queries: false,
+        }
+    }
+
+    async fn create(&self, _: &Node) -> CheckResult {
+        Ok(())
+    }
+
+    async fn read(&self, node: &Node, key: Key, quorum: Quorum) -> Result<Reading, Failure> {
+        self.reading(key, node.dt.fetch(&self.key(key), self.kind, options(quorum)).await?)
+    }
+
+    async fn write(&self, node: &Node, update: Update, quorum: Quorum) -> Result<Receipt, Failure> {
+        let key = self.key(update.key);
+        let mut options = options(quorum);
+        options.nodes = quorum.nodes().unwrap_or(options.nodes);
+
+        let written = match update.version {
+            Some(version) => {
+                let change = match self.kind {
+                    Kind::Map => Change::Map(tally::change(version)),
+                    _ => Change::Set { add: vec![version.to_string().into()], remove: Vec::new() },
+                };
+                let options = UpdateOptions { options, ..UpdateOptions::default() };
+                node.dt.update(&key, &change, options).await.map(|_| Receipt::Stored(None))
+            }
+            None => {
+                let Reading { versions, context, .. } = update.read.unwrap_or_default();
+                if self.allows_racing_deletes(update.key) {
+                    self.deleted.lock().entry(update.key).or_default().extend(versions);
+                }
+
+                let context =
+                    context.map(|bytes| Context::from_bytes(&bytes)).transpose().map_err(Failure::wrong)?;
+                let options = UpdateOptions { context, options, ..UpdateOptions::default() };
+                node.dt.delete(&key, options).await.map(|()| Receipt::DeletedOrAbsent)
+            }
+        };
+        match written {
+            Ok(receipt) => Ok(receipt),
+            Err(error) if error.nothing_was_done() => Err(Failure::refused(error)),
+            Err(error) => Err(Failure::Unknown(error.to_string())),
+        }
+    }
+
+    fn is_repeatable(&self, _: &Update) -> bool {
+        false
+    }
+
+    fn allows_racing_deletes(&self, key: Key) -> bool {
+        self.kind != Kind::Map || DELETED_MAPS.contains(&key)
+    }
+
+    async fn list(&self, node: &Node, _: Option<u32>) -> Result<Vec<Key>, Failure> {
+        let mut pages =
+            node.dt.keys(b"default", self.bucket.as_bytes(), 3, None).map_err(Failure::refused)?;
+        let mut names = Vec::new();
+        while let Some(page) = pages.next().await {
+            names.extend(page?);
+        }
+        names.iter().map(|name| parse_key(name)).collect()
+    }
+
+    fn feed_source(&self) -> Option<&dyn FeedSource> {
+        Some(self)
+    }
+
+    fn backed_up(&self, backup: &Backup, key: Key) -> Result<Versions, Failure> {
+        let facts = backup.item(self.bucket, key).map(Msg::from_bytes).transpose();
+        self.stored_versions(key, facts.map_err(Failure::wrong)?)
+    }
+
+    fn saved(&self, content: &RowContent, _: &[u8]) -> Result<Versions, Failure> {
+        let RowContent::Crdt(facts) = content else {
+            return Err(Failure::Wrong(format!("a CRDT is saved as {content:?}")));
+        };
+        Ok(facts.value(self.kind).map(contents).transpose()?.unwrap_or_default().0)
+    }
+}
+
+impl FeedSource for Crdts {
+    fn definition(&self) -> FeedDefinition {
+        let mut definition = FeedDefinition::new(DtVnode::NAME);
+        definition.prefix = rondel_kv::Bucket::new(self.bucket).expect("the name is not empty").prefix();
+        definition
+    }
+
+    fn versions_in(&self, change: &RawChange) -> Result<Versions, Failure> {
+        let key = parse_key(&change.key[self.definition().prefix.len()..])?;
+        self.stored_versions(key, change.item().map_err(Failure::wrong)?)
+    }
+
+    fn follows(&self, later: &RawChange, earlier: &RawChange) -> Result<bool, FeedError> {
+        contains::<DtVnode>(later, earlier)
+    }
+}
+
+/// Returns the updates in a value, and what its counter has beyond them. Each update is atomic, so a map's sets must agree.
+fn contents(value: Value) -> Result<(Versions, i128), Failure> {
+    match value {
+        Value::Set(elements) => {
+            let parse = |element: &[u8]| str::from_utf8(element).ok()?.parse().ok();
+            let versions: Option<Versions> = elements.iter().map(|element| parse(element)).collect();
+            Ok((versions.ok_or_else(|| Failure::Wrong(format!("no client has added {elements:?}")))?, 0))
+        }
+        Value::Map(fields) => {
+            let contents = tally::said(fields);
+            if contents.left != contents.made {
+                return Err(Failure::Wrong(format!("no set of updates gives {contents:?}")));
+            }
+            let remainder = contents.counted - contents.made.iter().map(amount).sum::<i128>();
+            Ok((contents.made, remainder))
+        }
+        other => Err(Failure::Wrong(format!("no client has written {other:?}"))),
+    }
+}
+
+fn amount(version: &Version) -> i128 {
+    tally::amount(*version).into()
+}
+
+fn options(quorum: Quorum) -> Options {
+    let default = Options::default();
+    Options {
+        need: quorum.replicas().unwrap_or(default.need),
+        owners: quorum.owners().unwrap_or(default.owners),
+        ..default
+    }
+}
