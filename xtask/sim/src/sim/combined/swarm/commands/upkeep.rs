@@ -72,7 +72,10 @@ pub(crate) async fn token(operator: &Operator<'_>, _: &Step) -> CheckResult<bool
 }
 
 pub(crate) async fn finalize(operator: &Operator<'_>, _: &Step) -> CheckResult<bool> {
-    operator.post("/v1/cluster/upgrade-transactions", json!({})).await?;
+    // This enables registers, which the fault budget rules out for a run whose data needs none.
+    if operator.site.run.scenario.has_registers {
+        operator.post("/v1/cluster/upgrade-transactions", json!({})).await?;
+    }
     operator.is_accepted("/v1/cluster/finalize", json!({})).await
 }
 
