@@ -87,8 +87,7 @@ pub(crate) async fn restore(operator: &Operator<'_>, step: &Step) -> CheckResult
     let report = Box::pin(rondel_backup::restore(&shelf.directory, &cluster, &options, |_| {})).await;
     let is_clean = operator.now() - began < RETRY_DELAY;
     operator
-        .control
-        .note(&format!("the operator restores `{}` from {}: {report:?}", profile.name, backup.name));
+        .note_of_shelf(&format!("the operator restores `{}` from {}: {report:?}", profile.name, backup.name));
 
     let is_complete =
         report.as_ref().is_ok_and(|report| report.refused == 0 && report.refused_buckets.is_empty());
@@ -169,6 +168,12 @@ impl Shelf {
 }
 
 impl<'a> Operator<'a> {
+    /// Adds a note to the trace. Errors name the shelf's folder, which differs between two runs of a seed.
+    fn note_of_shelf(&self, text: &str) {
+        let folder = self.shelf.folder.path().to_string_lossy();
+        self.control.note(&text.replace(folder.as_ref(), "shelf"));
+    }
+
     pub(crate) async fn take_first_backup(&self) -> CheckResult {
         self.take_backup(false).await.map(drop)
     }
@@ -234,7 +239,7 @@ impl<'a> Operator<'a> {
         let on_key =
             |[.., key]: [&[u8]; 3], change| _ = parse_key(key).map(|key| planned.insert(key, change));
         let report = rondel_backup::plan_rewind(&shelf.directory, &cluster, &request, &plan, on_key).await;
-        self.control.note(&format!("the operator plans {request:?}: {report:?}, {planned:?}"));
+        self.note_of_shelf(&format!("the operator plans {request:?}: {report:?}, {planned:?}"));
 
         let Ok(report) = report else { return Ok(None) };
         if report.target != target.name {
@@ -284,8 +289,10 @@ impl<'a> Operator<'a> {
             };
             let report =
                 Box::pin(rondel_backup::apply_rewind(&rewind.plan, &cluster, rewind.is_undo, on_event)).await;
-            self.control
-                .note(&format!("the operator applies a plan with undo = {}: {report:?}", rewind.is_undo));
+            self.note_of_shelf(&format!(
+                "the operator applies a plan with undo = {}: {report:?}",
+                rewind.is_undo
+            ));
             is_clean &= report.is_ok();
             match report {
                 Ok(_) | Err(RewindError::Expired) => Ok(()),
