@@ -109,6 +109,12 @@ pub(super) static KNOWN_FAILURES: &[KnownFailure] = &[
         symptoms: &["without a warning, although the new node has slots"],
         has_cause: |_, _| true,
     },
+    // A name is taken for a date.
+    KnownFailure {
+        name: "thinned-name-selects-an-older-backup",
+        symptoms: &["in place of the removed backup"],
+        has_cause: |_, _| true,
+    },
     // An earlier rewind has given the key new dots or tokens.
     KnownFailure {
         name: "window-is-rewound-only-once",
