@@ -410,7 +410,8 @@ impl Client<'_> {
         let (since, checked) = self.site.record(self.workload, key, |record| {
             let own = &mut record.writes[index];
             own.outcome = WriteOutcome::Refused;
-            let (since, is_create) = (own.read_at, own.replaces.is_empty());
+            let since = own.read_at;
+            let is_create = own.replaces.is_empty();
             (since, record.check_refusal(is_create, since, self.contract.freshness))
         });
 

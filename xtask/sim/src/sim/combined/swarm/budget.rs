@@ -144,7 +144,7 @@ impl SwarmPlan {
             ),
             (
                 !episodes.iter().rev().skip(1).any(ends_run),
-                "an episode that changes the cluster for good is the last",
+                "an episode that changes the cluster permanently is the last",
             ),
             (self.finales().all(allows_finale), "each finale has the data that it needs"),
         ]

@@ -187,7 +187,8 @@ impl<'a> Operator<'a> {
         let shelf = &self.shelf;
         let _in_use = shelf.in_use.lock().await;
         let attempt = async || {
-            let (began, began_unix) = (self.now(), self.control.true_time());
+            let began = self.now();
+            let began_unix = self.control.true_time();
             let cluster = self.site.for_backup_command(&mut self.rng());
             let report = Box::pin(rondel_backup::create(&shelf.directory, &cluster, &options, |_| {})).await;
             let report = report.map_err(failed("a backup"))?;

@@ -96,7 +96,8 @@ impl<'a> Overwrite<'a> {
 
         for &key in keys.iter().filter(|key| is_certain(key)) {
             let Some(node) = site.any_serving(&mut self.operator.rng()) else { break };
-            let (workload, entry) = (self.workload.clone(), node.clone());
+            let workload = self.workload.clone();
+            let entry = node.clone();
             let read = node.call(async move { workload.read(&entry, key, Contract::OWNERS.quorum).await });
             if let Some(Ok(reading)) = within(control, PATIENCE, read).await {
                 found.insert(key, reading.versions);
