@@ -336,6 +336,10 @@ impl Access {
     /// # Errors
     /// [`AccessError::Change`].
     pub async fn authority_or(&self, new: Authority) -> Result<Authority, AccessError> {
+        if let Some(installed) = self.authority() {
+            return Ok(installed);
+        }
+
         let set = PropertySet::new(1, serde_json::to_vec(&new).expect("text becomes JSON"));
         let to = |held: Option<&PropertySet>| Ok::<_, AccessError>(Some(held.unwrap_or(&set).clone()));
         self.0.properties.with_reserve().change(AUTHORITY, to).await?;

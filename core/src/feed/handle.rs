@@ -174,7 +174,13 @@ impl Feed {
         }
         self.coordinator()?;
         if definition.rounded() == self.definition {
-            return Ok(self.clone());
+            // This handle may be outdated, so that the change only seems to be made already.
+            self.cluster.confirm_state().await?;
+            let current = self.cluster.properties_of(FEEDS).current();
+            let held = current.get(self.name()).and_then(FeedRecord::of_set);
+            if held.is_some_and(|held| held.id == own.id && FeedDefinition::of(&held) == self.definition) {
+                return Ok(self.clone());
+            }
         }
         self.cluster.operator().require_format(FORMAT_OF_DELIVERY).await?;
 

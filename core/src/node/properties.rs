@@ -158,6 +158,9 @@ impl Properties {
     /// If the set's `n_val` exceeds the cluster's slots per partition, and there are at least three, their number is
     /// raised as by [`Wish::SetReplicas`](crate::consensus::Wish).
     ///
+    /// A change that seems to alter nothing needs a majority too, since this node's state may be outdated. To go on without
+    /// one, check [`Properties::current`] first.
+    ///
     /// On return, every member that is up and has answered within three seconds knows the change.
     ///
     /// # Errors
@@ -176,7 +179,13 @@ impl Properties {
             let held = state.properties(&name).filter(|set| !set.is_removed());
             let wanted = to(held)?.map(|set| PropertySet { name: name.clone(), ..set });
             if wanted.as_ref() == held {
-                return Ok(());
+                // On an outdated state, the change could pass for one that is already made.
+                self.node.confirm_state().await?;
+                let confirmed = self.node.consensus.driver.state().await;
+                if confirmed.properties(&name) == state.properties(&name) {
+                    return Ok(());
+                }
+                continue;
             }
             if let Some(wanted) = wanted.as_ref().filter(|_| !self.may_use_reserve) {
                 super::catalog::check_room(&state, held, wanted)?;

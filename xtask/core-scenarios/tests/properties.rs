@@ -69,3 +69,27 @@ fn changes_that_meet_are_all_made_and_known_by_all_members_that_answer() {
     });
     assert_eq!(sim.panicked_work(), 0);
 }
+
+#[test]
+fn a_node_that_is_cut_off_does_not_take_a_change_for_one_that_is_already_made() {
+    let sim = Sim::new(82);
+    let cluster = TestCluster::new(&sim, Shape::of(3), |node| node.table::<Count>(Storage::Durable));
+    let set_to = |value: u8| move |_: Option<&PropertySet>| Ok(Some(PropertySet::new(3, vec![value])));
+    sim.run_until(async {
+        cluster.form().await;
+        sim.sleep(Duration::from_secs(10)).await;
+        let majority = cluster.node(0).await.properties::<Keyed<Count>>();
+        let isolated = cluster.node(2).await.properties::<Keyed<Count>>();
+        majority.change::<ChangeError>("n", set_to(1)).await.unwrap();
+
+        sim.net().isolate(2, [0, 1]);
+        majority.change::<ChangeError>("n", set_to(2)).await.unwrap();
+        let refused = isolated.change::<ChangeError>("n", set_to(1)).await;
+        assert!(matches!(refused, Err(ChangeError::Undecided(_))), "{refused:?}");
+
+        sim.net().heal();
+        isolated.change::<ChangeError>("n", set_to(1)).await.unwrap();
+        sim.sleep(Duration::from_secs(10)).await;
+        assert_eq!(majority.current().get("n").unwrap().properties, [1]);
+    });
+}

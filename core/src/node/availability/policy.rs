@@ -93,11 +93,6 @@ impl Operator<'_> {
     }
 
     async fn change_policy(self, change: &(dyn Fn(&mut StoredPolicy) + Sync)) -> Result<(), ChangeError> {
-        // On an outdated state, the change could pass for one that is already made.
-        if !self.cluster().catch_up().await {
-            return Err(ChangeError::Undecided("most voters do not answer".into()));
-        }
-
         let nonce = self.0.shared.env.random_u64();
         let changed = |held: Option<&PropertySet>| {
             let before = StoredPolicy::decode(held);

@@ -1,12 +1,16 @@
 //! Brings a node's cluster state up to date, before the node gives an answer that a stale state would falsify.
 
-use crate::node::{Cluster, Node};
+use super::driver::{CHANGE_MAX, HOPELESS_AFTER, given_up};
+use crate::node::{ChangeError, Cluster, Node};
 use rondel_proto::boxed;
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::sync::{Mutex, mpsc};
+
+/// The pause after a round of pulls that has not reached a majority.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// The start of the last round of pulls, and whether it reached a majority. Concurrent callers share the next round.
 #[derive(Default)]
@@ -16,6 +20,11 @@ impl Cluster {
     /// Learns the entries that a majority of the voters know to be committed. Returns whether a majority has answered.
     pub(crate) async fn catch_up(&self) -> bool {
         self.refresh_state(Duration::ZERO).await
+    }
+
+    /// See [`Node::confirm_state`].
+    pub(crate) async fn confirm_state(&self) -> Result<(), ChangeError> {
+        self.0.confirm_state().await
     }
 
     /// Learns the cluster state, including its [properties](Self::properties), that a majority of the voters knew at most
@@ -41,6 +50,22 @@ impl Cluster {
 }
 
 impl Node {
+    /// Learns every change that was acknowledged before this call. It waits for a majority as long as a proposal does.
+    #[boxed]
+    pub(crate) async fn confirm_state(self: &Arc<Self>) -> Result<(), ChangeError> {
+        let env = &self.shared.env;
+        let began = env.now();
+        while !Cluster(self.clone()).catch_up().await {
+            let waited = env.now() - began;
+            let lost = self.voters_lost(&*self.consensus.driver.state().await);
+            if waited >= CHANGE_MAX || waited >= HOPELESS_AFTER && !lost.is_empty() {
+                return Err(given_up(&lost, true));
+            }
+            env.sleep(RETRY_PAUSE).await;
+        }
+        Ok(())
+    }
+
     async fn pull_from_voters(self: &Arc<Self>) -> bool {
         let state = self.consensus.driver.state().await;
         let (sender, mut answers) = mpsc::unbounded_channel();

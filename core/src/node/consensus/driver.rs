@@ -32,9 +32,9 @@ use tokio::sync::{Mutex as AsyncMutex, MutexGuard, oneshot};
 /// The timeout after which an attempt is retried.
 const ATTEMPT_MAX: Duration = Duration::from_secs(1);
 /// How long a proposer tries to commit a change before it gives up.
-const CHANGE_MAX: Duration = Duration::from_secs(20);
+pub(super) const CHANGE_MAX: Duration = Duration::from_secs(20);
 /// How long a proposer tries while a majority of the voters is down.
-const HOPELESS_AFTER: Duration = Duration::from_secs(3);
+pub(super) const HOPELESS_AFTER: Duration = Duration::from_secs(3);
 
 pub(crate) struct ConsensusDriver {
     driver: AsyncMutex<Driver>,
@@ -375,7 +375,7 @@ async fn ask(node: &Node, to: NodeId, request: &Request, is_unanimous: bool) -> 
 }
 
 /// Returns the error for an abandoned change. `lost` names the voters that are down, if they prevent a majority.
-fn given_up(lost: &[String], is_certain: bool) -> ChangeError {
+pub(super) fn given_up(lost: &[String], is_certain: bool) -> ChangeError {
     let why = match lost {
         [] => "too few voters have answered".to_owned(),
         lost => {

@@ -8,9 +8,9 @@ use crate::{
     consensus::PropertySet,
     node::{ChangeError, Cluster, Node},
     replication::{
+        client::LinkClient,
         message::{LinkAddresses, LinkAnswer, LinkEndpoint, LinkQuestion},
         record::{LinkRecord, LinkedCluster, endpoints_of},
-        sink::LinkClient,
     },
     reply::{Failure, FailureCode, Outcome},
     topology::{CopyMark, Topology},
@@ -113,6 +113,11 @@ impl Node {
         let (name, link) = link.ok_or_else(|| refused("it has no such link, or has ended it"))?;
         if self.is_copy(from, &link, &told).await {
             return Err(refused(ORIGINAL_ANSWERS));
+        }
+
+        // Most announcements repeat what is known, and need no majority.
+        if link.with.as_ref().is_some_and(|with| with.lineage == told.lineage && with.doors == told.doors) {
+            return Ok(().encode());
         }
 
         let undecided = |error: ChangeError| Failure::because(FailureCode::NotReady, error);
