@@ -380,7 +380,7 @@ impl Refill {
         let is_register =
             self.service_of(at).is_some_and(|it| self.shared.master.services[it].holds_registers());
         if !is_whole && is_register {
-            self.shared.registers.note_corrupt(at.clone());
+            self.shared.registers.repairs.note_corrupt(at.clone());
         } else if !is_whole {
             self.bring_row(topology, at).await?;
             is_whole = self.rewrite(topology, at, true).await;

@@ -113,7 +113,7 @@ impl Fetch<'_> {
                 Some(owner) => (vec![owner], Vec::new()),
                 None => self.intact_owners(service).await,
             };
-            if !lost.is_empty() && !shared.registers.is_loss_accepted(partition) {
+            if !lost.is_empty() && !shared.registers.repairs.is_loss_accepted(partition) {
                 if self.fetch_lost_blocks(service).await? {
                     continue;
                 }
@@ -355,7 +355,7 @@ pub async fn repair(shared: &Arc<Shared>, topology: &Topology, at: &RowKey) -> R
         let is_intact = |node| node != shared.me && !phase.lost.contains(&node);
         let all_answered =
             owners.iter().all(|(node, _)| phase.has_agreed(*node) || phase.lost.contains(node));
-        if !(all_answered && shared.registers.is_loss_accepted(partition)) {
+        if !(all_answered && shared.registers.repairs.is_loss_accepted(partition)) {
             return match quorums.iter().all(|quorums| quorums.can_promise(is_intact)) {
                 true => Err(not_ready("too few replicas of the register have answered")),
                 false => Ok(false),

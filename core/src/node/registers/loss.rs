@@ -135,13 +135,13 @@ impl Node {
         partitions: &[u16],
     ) -> Result<(), Failure> {
         self.topology_of_ring(bits)?;
-        self.shared.registers.accept_loss(partitions);
+        self.shared.registers.repairs.accept_loss(partitions);
         Ok(())
     }
 
     pub(in crate::node) fn loss_report(&self, bits: Option<Bits>) -> Result<LossReport, Failure> {
         let topology = self.topology_of_ring(bits)?;
-        let unrepairable = self.shared.registers.unrepairable();
+        let unrepairable = self.shared.registers.repairs.unrepairable();
         Ok(LossReport { rebuilding: self.lost_partitions(&topology), unrepairable })
     }
 
@@ -155,7 +155,7 @@ impl Node {
         let topology = self.shared.topology().filter(is_same);
         let topology = topology
             .ok_or_else(|| Failure::because(FailureCode::NotReady, "the ring may have been split"))?;
-        self.shared.registers.follow_ring(topology.placement().bits);
+        self.shared.registers.repairs.follow_ring(topology.placement().bits);
         Ok(topology)
     }
 

@@ -42,7 +42,7 @@ impl Node {
             let is_rolled_back = self.consensus.safeguards.current().is_unconfirmed;
             let Some(topology) = self.shared.topology().filter(|_| self.answers_members()) else { continue };
             let bits = topology.placement().bits;
-            self.shared.registers.follow_ring(bits);
+            self.shared.registers.repairs.follow_ring(bits);
             // A failed store is reported elsewhere.
             let _ = self.shared.master.acceptors().align(bits);
             if topology.registers().is_none() {
@@ -77,7 +77,7 @@ impl Node {
             fenced.partitions.get(first) != Some(loss) && !acceptors.has_gap(topology.partition(*first))
         });
         let corrupt: Vec<RowKey> =
-            self.shared.registers.corrupt().difference(&fenced.rows).cloned().collect();
+            self.shared.registers.repairs.corrupt().difference(&fenced.rows).cloned().collect();
         if lost.is_empty() && corrupt.is_empty() {
             return Ok(());
         }
@@ -108,7 +108,7 @@ impl Node {
             match registers::repair(shared, &topology, &at).await {
                 Ok(true) => {
                     fenced.rows.remove(&at);
-                    shared.registers.note_repaired(&at);
+                    shared.registers.repairs.note_repaired(&at);
                     shared.durable.note_repaired();
                     reindex::doubt(shared, at.position, at.position);
                 }
@@ -116,7 +116,7 @@ impl Node {
                 Err(failure) => outcome = Err(format!("cannot repair a corrupt register: {failure}").into()),
             }
         }
-        shared.registers.set_unrepairable(unrepairable.into_iter().collect());
+        shared.registers.repairs.set_unrepairable(unrepairable.into_iter().collect());
         outcome
     }
 
@@ -151,17 +151,18 @@ impl Node {
             .filter(|(_, slots)| slots.slots.iter().any(|slot| slot.phase == Phase::Fill && slot.next == me));
         let mut waiting: BTreeSet<u16> = filling.map(|(partition, _)| partition.index()).collect();
         waiting.extend(self.lost_partitions(&topology));
-        waiting.extend(state.corrupt().iter().map(|at| topology.partition(at.position).index()));
-        state.retain_accepted_losses(&waiting);
+        waiting.extend(state.repairs.corrupt().iter().map(|at| topology.partition(at.position).index()));
+        state.repairs.retain_accepted_losses(&waiting);
         let mut lost = Vec::new();
         if !waiting.is_empty() {
             let cluster_state = self.consensus.driver.state().await;
             lost = self.lost_majorities(&cluster_state, &cluster_state).await;
             let is_accepted = |index| {
-                Partition::at(index, topology.placement().bits).is_some_and(|it| state.is_loss_accepted(it))
+                Partition::at(index, topology.placement().bits)
+                    .is_some_and(|it| state.repairs.is_loss_accepted(it))
             };
             lost.retain(|partition| waiting.contains(partition) && !is_accepted(*partition));
         }
-        state.set_lost_majorities(lost);
+        state.repairs.set_lost_majorities(lost);
     }
 }

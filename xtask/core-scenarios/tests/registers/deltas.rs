@@ -1,7 +1,7 @@
 //! A large register's writes travel and are stored as deltas, and every replica ends up with the whole value.
 
 use super::*;
-use rondel_core::testing::CrashMode;
+use rondel_core::testing::{CrashMode, Link};
 
 const VALUE_BYTES: u64 = 100_000;
 
@@ -90,4 +90,39 @@ fn edits_cost_their_size_once_the_cluster_is_finalized_and_survive_missed_writes
         let found = cluster.node(0).await.registers::<Document>().get(KEY).await.unwrap().unwrap();
         assert!(found.value == (0..160).fold(first.clone(), |document, _| document.edited()));
     }));
+}
+
+#[test]
+fn a_slow_acceptor_gets_a_whole_value_once_although_edits_follow_it() {
+    const EDITS: u64 = 200;
+
+    for slow in 0..3 {
+        let sim = Sim::new(2);
+        let cluster = TestCluster::new(&sim, Shape::of(3), |node| node.register::<Document>());
+        let mut rng = sim.rng("text");
+        let text = (0..VALUE_BYTES).map(|_| rng.u64().to_le_bytes()[0]).collect();
+        let others = [(slow + 1) % 3, (slow + 2) % 3];
+
+        sim.run_until(Box::pin(async {
+            cluster.form().await;
+            // A whole value takes as long as ten edits.
+            let link = Link { bandwidth: Some(10 * VALUE_BYTES), ..Link::perfect() };
+            others.iter().for_each(|other| sim.net().set_link(*other, slow, link.clone()));
+
+            let documents = cluster.node(slow).await.registers::<Document>();
+            documents.get(KEY).await.unwrap();
+            let sent = || (0..3).map(|node| sim.net().sent(node).bytes).sum::<u64>();
+            let before = sent();
+            documents.create(KEY, &Document { text, edits: 0 }).await.unwrap();
+            for _ in 0..EDITS {
+                documents.alter(KEY, &Edit {}).await.unwrap();
+                sim.sleep(Duration::from_millis(10)).await;
+            }
+
+            // The link would carry a hundred values in this time.
+            sim.sleep(Duration::from_secs(10)).await;
+            let values = (sent() - before) / VALUE_BYTES;
+            assert!(values < 25, "the size of {values} values was sent, with node {slow} behind");
+        }));
+    }
 }

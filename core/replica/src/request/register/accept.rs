@@ -1,18 +1,25 @@
 //! The message of Paxos phase 2: a delta against the previous ballot where that is smaller, and the whole item for the
 //! acceptors that lack this ballot.
 
-use super::phase::{Encoded, Phase};
+use super::{
+    Target,
+    phase::{Encoded, Phase, flags_of},
+};
 use crate::{
-    caspaxos::{Action, Ballot, DeltaAccept, Item, delta, message},
+    caspaxos::{Action, Ballot, DeltaAccept, Item, Request, delta, message},
     dispatch::{Outgoing, Shared},
     reply::{Outcome, ReplyTo},
     topology::Topology,
 };
+use bytes::Bytes;
 use rondel_proto::{Wire as _, frame::Head, id::NodeId};
 use std::{
     sync::{Arc, OnceLock},
     time::Instant,
 };
+
+/// A larger value travels on a stream of its own, where later accepts can overtake it.
+const LARGE_BYTES_MIN: usize = 64 << 10;
 
 /// The value that a proposal builds on.
 pub(super) struct DeltaBase {
@@ -21,11 +28,19 @@ pub(super) struct DeltaBase {
 }
 
 /// A proposal that is encoded only if an acceptor needs it whole.
-struct WholeAccept {
-    n: u8,
+struct ProposedItem {
+    target: Target,
     item: Item,
-    frees_room: bool,
-    encoded: OnceLock<Encoded>,
+    whole: OnceLock<Bytes>,
+}
+
+/// A proposal on its way to one acceptor.
+pub(super) struct Accept {
+    proposed: Arc<ProposedItem>,
+    pub(super) node: NodeId,
+    head: Head,
+    deadline: Instant,
+    pub(super) reply: ReplyTo,
 }
 
 impl DeltaBase {
@@ -35,20 +50,14 @@ impl DeltaBase {
         topology.is_finalized().then(|| Self { ballot: newest.ballot, bytes: payload.bytes.clone() })
     }
 
-    fn encode(&self, n: u8, item: &mut Item, frees_room: bool) -> Option<Encoded> {
+    fn encode(&self, n: u8, item: &mut Item) -> Option<Bytes> {
         let payload = item.payload.as_mut()?;
         let delta = delta::diff(&self.bytes, &payload.bytes)?;
 
         let whole = std::mem::replace(&mut payload.bytes, delta);
         let body = DeltaAccept { n, base: self.ballot, item: item.clone() }.encode();
         item.payload.as_mut()?.bytes = whole;
-        Some(Encoded::of(message::ACCEPT_DELTA, body, frees_room))
-    }
-}
-
-impl WholeAccept {
-    fn encoded(&self) -> &Encoded {
-        self.encoded.get_or_init(|| Encoded::new(self.n, Action::Accept(self.item.clone()), self.frees_room))
+        Some(body)
     }
 }
 
@@ -62,44 +71,106 @@ impl Phase<'_> {
         frees_room: bool,
     ) {
         let n = self.target.n;
-        let Some(delta) = base.and_then(|base| base.encode(n, &mut item, frees_room)) else {
+        let delta = base.and_then(|base| base.encode(n, &mut item));
+        if delta.is_none() && !is_large(&item) && self.shared.registers.whole_accepts.is_empty() {
             return self.send(acceptors, &Encoded::new(n, Action::Accept(item), frees_room));
-        };
-        let whole = Arc::new(WholeAccept { n, item, frees_room, encoded: OnceLock::new() });
+        }
 
-        // An acceptor that is slower than the key's writes would otherwise refuse each delta, and never catch up.
-        let lagging = self.shared.registers.take_lagging(&self.target.at);
-        for acceptor @ &(node, slots) in acceptors {
-            let acceptor = std::slice::from_ref(acceptor);
-            match slots & lagging {
-                0 => self.send_with(acceptor, &delta, |phase, head, reply| {
-                    phase.or_whole(node, head, &whole, reply)
-                }),
-                _ => self.send(acceptor, whole.encoded()),
+        let proposed = Arc::new(ProposedItem { target: self.target.clone(), item, whole: OnceLock::new() });
+        self.send_with(acceptors, message::ACCEPT, flags_of(frees_room), |phase, node, head, reply| {
+            let accept = Accept { proposed: proposed.clone(), node, head, deadline: phase.deadline, reply };
+            accept.send(phase.shared, delta.clone());
+        });
+    }
+}
+
+impl Accept {
+    pub(super) fn target(&self) -> &Target {
+        &self.proposed.target
+    }
+
+    pub(super) fn ballot(&self) -> Ballot {
+        self.proposed.item.ballot
+    }
+
+    /// Sends the delta, or else the item, unless the accept must wait behind a whole one.
+    fn send(self, shared: &Arc<Shared>, delta: Option<Bytes>) {
+        if delta.is_none() && is_large(&self.proposed.item) {
+            return self.send_whole(shared);
+        }
+        let Some(accept) = shared.registers.whole_accepts.pass(self) else { return };
+        match delta {
+            Some(delta) => accept.send_delta(shared, delta),
+            None => {
+                let Self { proposed, node, head, deadline, reply } = accept;
+                proposed.send(shared, node, (head, deadline), proposed.whole(), reply);
             }
         }
     }
 
-    /// Wraps the responder of a delta, so that a refusal for lack of its base sends the whole item, also after the phase.
-    fn or_whole(&self, node: NodeId, head: Head, whole: &Arc<WholeAccept>, reply: ReplyTo) -> ReplyTo {
-        let shared: Arc<Shared> = self.shared.clone();
-        let whole = whole.clone();
-        let target = self.target.clone();
-        let deadline: Instant = self.deadline;
-        let responses = self.sender.clone();
+    /// Sends a delta. A refusal for lack of its base sends the whole item, also after the phase.
+    fn send_delta(self, shared: &Arc<Shared>, delta: Bytes) {
+        let proposed = self.proposed.clone();
+        let Self { node, head, deadline, .. } = self;
+        let coordinator = shared.clone();
 
-        ReplyTo::new(move |outcome: Outcome| {
+        let or_whole = ReplyTo::new(move |outcome: Outcome| {
             if !outcome.as_ref().is_err_and(|failure| failure.detail == message::LACKS_BASE) {
-                return reply.send(outcome);
+                return self.reply.send(outcome);
             }
-            shared.registers.note_lagging(&target.at, head.slots);
-            shared.metrics.registers.refused_deltas.increment(1);
-
-            // A later step may overtake a late accept, whose refusal must not cost the key its ballot.
-            let reply = if responses.is_closed() { ReplyTo::new(drop) } else { reply };
-            let head = Head { message: message::ACCEPT, ..head };
-            let body = whole.encoded().body.clone();
-            shared.send(node, target.service, Outgoing { head, key: target.at.key, body, deadline }, reply);
-        })
+            coordinator.metrics.registers.refused_deltas.increment(1);
+            self.send_whole(&coordinator);
+        });
+        proposed.send(
+            shared,
+            node,
+            (Head { message: message::ACCEPT_DELTA, ..head }, deadline),
+            delta,
+            or_whole,
+        );
     }
+
+    /// Sends the item once no other is on its way to this acceptor, and then the newest proposal that has waited.
+    fn send_whole(self, shared: &Arc<Shared>) {
+        let Some(accept) = shared.registers.whole_accepts.begin(self) else { return };
+        let Self { proposed, node, head, deadline, reply } = accept;
+        let sent = proposed.clone();
+        let coordinator = shared.clone();
+
+        let then_next = ReplyTo::new(move |outcome: Outcome| {
+            let next = coordinator.registers.whole_accepts.end(&sent.target.at, node);
+            if let Some(next) = next {
+                // Without this delta, an acceptor that is slower than the key's writes would never catch up.
+                let base = coordinator.topology().and_then(|topology| DeltaBase::of(&topology, &sent.item));
+                let delta =
+                    base.and_then(|base| base.encode(next.target().n, &mut next.proposed.item.clone()));
+                next.send(&coordinator, delta);
+            }
+            reply.send(outcome);
+        });
+        proposed.send(shared, node, (head, deadline), proposed.whole(), then_next);
+    }
+}
+
+impl ProposedItem {
+    fn whole(&self) -> Bytes {
+        let encode = || Request { n: self.target.n, action: Action::Accept(self.item.clone()) }.encode();
+        self.whole.get_or_init(encode).clone()
+    }
+
+    fn send(
+        &self,
+        shared: &Arc<Shared>,
+        node: NodeId,
+        (head, deadline): (Head, Instant),
+        body: Bytes,
+        reply: ReplyTo,
+    ) {
+        let key = self.target.at.key.clone();
+        shared.send(node, self.target.service, Outgoing { head, key, body, deadline }, reply);
+    }
+}
+
+fn is_large(item: &Item) -> bool {
+    item.payload.as_ref().is_some_and(|payload| payload.bytes.len() >= LARGE_BYTES_MIN)
 }

@@ -187,12 +187,12 @@ impl<'a> Batch<'a> {
             if let Some(previous) = previous.filter(|_| is_cached)
                 && (only_waits || self.is_current(topology, previous).await)
             {
-                shared.registers.keep_ballot(at, previous);
+                shared.registers.ballots.keep_ballot(at, previous);
                 return Ok(outcomes);
             }
         }
 
-        let id = shared.registers.new_attempt();
+        let id = shared.registers.ballots.new_attempt();
         let item = Item { ballot, ..proposal.finish(id) };
         let token = item.token;
         let frees_room =
@@ -208,7 +208,7 @@ impl<'a> Batch<'a> {
             shared.registers.locks.observe_write(shared.env.now() - sent_at);
             match &mut self.cache {
                 BallotCache::Sender(previous) => **previous = copy,
-                BallotCache::Node | BallotCache::Bypassed => shared.registers.keep_ballot(at, ballot),
+                BallotCache::Node | BallotCache::Bypassed => shared.registers.ballots.keep_ballot(at, ballot),
             }
             return Ok(outcomes);
         }
@@ -262,7 +262,7 @@ impl<'a> Batch<'a> {
         if item.token == Item::PLACEHOLDER_TOKEN && !only_releases {
             return None;
         }
-        let ballot = shared.registers.next_step(at, Item::ballot_of(&item))?;
+        let ballot = shared.registers.ballots.next_step(at, Item::ballot_of(&item))?;
         Some((ballot, item.to_owned().exported(shared.gc.uptime.now_ms())))
     }
 
@@ -270,7 +270,7 @@ impl<'a> Batch<'a> {
     async fn prepare(&self, topology: &Topology) -> Result<Basis, Obstacle> {
         let shared = self.shared;
         let quorums = self.target.quorums(topology);
-        let ballot = shared.registers.new_ballot(self.ballot_ver(topology));
+        let ballot = shared.registers.ballots.new_ballot(self.ballot_ver(topology));
         let mut phase = Phase::new(shared, topology, self.target);
         phase.send(&quorums.promisers(), &Encoded::new(self.target.n, Action::Prepare(ballot), false));
         if !phase.reach(|has| quorums.can_promise(has)).await {

@@ -61,7 +61,7 @@ pub(super) fn submit(shared: &Arc<Shared>, service: usize, at: RowKey, mut queue
     {
         return queued.reply.fail(code);
     }
-    match shared.registers.enqueue(at.clone(), queued) {
+    match shared.registers.queues.enqueue(at.clone(), queued) {
         Ok(true) => {
             let rounds = run_rounds(shared.clone(), service, at);
             shared.env.spawn("register", shared.lifecycle.coordination.track(rounds));
@@ -80,7 +80,7 @@ async fn run_rounds(shared: Arc<Shared>, service: usize, at: RowKey) {
             shared.env.sleep(delay).await;
         }
 
-        let mut queued = shared.registers.next_batch(&at);
+        let mut queued = shared.registers.queues.next_batch(&at);
         if queued.is_empty() {
             return;
         }

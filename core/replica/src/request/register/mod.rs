@@ -14,6 +14,7 @@ mod lock_queue;
 mod own_rounds;
 pub(crate) mod phase;
 mod quorum_read;
+mod whole_accepts;
 
 pub use crate::dispatch::Operation;
 pub use coordinator::serve;
@@ -23,6 +24,7 @@ pub use intents::{IntentResolver, Resolving};
 pub(crate) use large_prepares::LargePrepares;
 pub(crate) use lock_queue::LockQueues;
 pub use own_rounds::OwnRounds;
+pub(crate) use whole_accepts::WholeAccepts;
 
 use super::{RequestError, RequestOrigin, meter, read::RawFound};
 use crate::{

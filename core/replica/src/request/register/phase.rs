@@ -31,14 +31,14 @@ pub(super) type Response = (NodeId, Result<Answer, Failure>);
 pub(crate) struct Encoded {
     message: u16,
     flags: u8,
-    pub(super) body: Bytes,
+    body: Bytes,
 }
 
 pub(crate) struct Phase<'a> {
     pub(super) shared: &'a Arc<Shared>,
     topology: &'a Topology,
     pub(super) target: &'a Target,
-    pub(super) sender: mpsc::UnboundedSender<Response>,
+    sender: mpsc::UnboundedSender<Response>,
     receiver: mpsc::UnboundedReceiver<Response>,
     pub(super) deadline: Instant,
     /// The nodes that have not answered yet.
@@ -60,12 +60,12 @@ impl Encoded {
     /// `frees_room` admits a proposal on a full disk.
     pub(crate) fn new(n: u8, action: Action, frees_room: bool) -> Self {
         let message = if matches!(action, Action::Accept(_)) { message::ACCEPT } else { message::ASK };
-        Self::of(message, Request { n, action }.encode(), frees_room)
+        Self { message, flags: flags_of(frees_room), body: Request { n, action }.encode() }
     }
+}
 
-    pub(super) fn of(message: u16, body: Bytes, frees_room: bool) -> Self {
-        Self { message, flags: if frees_room { flags::FREES_ROOM } else { 0 }, body }
-    }
+pub(super) fn flags_of(frees_room: bool) -> u8 {
+    if frees_room { flags::FREES_ROOM } else { 0 }
 }
 
 impl<'a> Phase<'a> {
@@ -91,41 +91,36 @@ impl<'a> Phase<'a> {
 
     /// Sends a request to those of the nodes that are up. Each is addressed with its slots.
     pub(crate) fn send(&mut self, nodes: &[(NodeId, u16)], request: &Encoded) {
-        self.send_with(nodes, request, |_, _, reply| reply);
+        self.send_with(nodes, request.message, request.flags, |phase, node, head, reply| {
+            let Target { service, at, .. } = phase.target;
+            let outgoing =
+                Outgoing { head, key: at.key.clone(), body: request.body.clone(), deadline: phase.deadline };
+            phase.shared.send(node, *service, outgoing, reply);
+        });
     }
 
-    /// As [`Phase::send`], with a function that wraps the responder of each request.
+    /// As [`Phase::send`], with a function that sends each request.
     pub(super) fn send_with(
         &mut self,
         nodes: &[(NodeId, u16)],
-        request: &Encoded,
-        wrap: impl Fn(&Self, Head, ReplyTo) -> ReplyTo,
+        message: u16,
+        flags: u8,
+        send: impl Fn(&Self, NodeId, Head, ReplyTo),
     ) {
         let (shared, Target { service, at, .. }) = (self.shared, self.target);
         let reach = shared.reach(shared.master.services[*service].code);
         let ver = self.topology.ver(self.topology.partition(at.position));
-        let head = Head {
-            flags: request.flags,
-            ver,
-            position: at.position,
-            ..shared.head(*service, request.message)
-        };
+        let head = Head { flags, ver, position: at.position, ..shared.head(*service, message) };
         for &(node, slots) in nodes.iter().filter(|(node, _)| reach.up(*node)) {
             self.pending.push(node);
-            let reply = wrap(self, Head { slots, ..head }, self.responder(node));
+            let reply = self.responder(node);
             // Only requests from other nodes pass admission control on arrival.
-            let is_local_write = node == shared.me && message::is_accept(request.message);
-            if is_local_write && let Err(code) = shared.admits_writes(*service, request.flags != 0) {
+            let is_local_write = node == shared.me && message::is_accept(message);
+            if is_local_write && let Err(code) = shared.admits_writes(*service, flags != 0) {
                 reply.fail(code);
                 continue;
             }
-            let (key, body) = (at.key.clone(), request.body.clone());
-            shared.send(
-                node,
-                *service,
-                Outgoing { head: Head { slots, ..head }, key, body, deadline: self.deadline },
-                reply,
-            );
+            send(self, node, Head { slots, ..head }, reply);
         }
     }
 
@@ -139,7 +134,7 @@ impl<'a> Phase<'a> {
             });
             // This also counts after the phase has ended, or a restarted acceptor would refuse every later step.
             if let Ok(Answer::Preempted { round }) = answer {
-                shared.registers.preempted(&at, round);
+                shared.registers.ballots.preempted(&at, round);
             }
             drop(sender.send((node, answer)));
         })

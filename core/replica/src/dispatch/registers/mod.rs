@@ -1,0 +1,63 @@
+//! The state of a node's register coordinators.
+
+mod ballots;
+mod queues;
+mod repairs;
+
+pub use queues::{Caller, Operation, QueuedOperation};
+
+use crate::{
+    caspaxos::DroppedReceipts,
+    request::register::{IntentResolver, LargePrepares, LockQueues, WholeAccepts},
+};
+use ballots::Ballots;
+use parking_lot::Mutex;
+use queues::OperationQueues;
+use repairs::RegisterRepairs;
+use rondel_proto::id::NodeId;
+use rustc_hash::FxHashMap;
+use std::time::Instant;
+
+pub struct RegisterState {
+    pub(crate) ballots: Ballots,
+    pub(crate) queues: OperationQueues,
+    pub(crate) locks: LockQueues,
+    pub(crate) large_prepares: LargePrepares,
+    pub(crate) whole_accepts: WholeAccepts,
+    pub(crate) dropped_receipts: Mutex<DroppedReceipts>,
+    pub intents: Box<dyn IntentResolver>,
+    /// Held while this node runs a task that may have ended earlier processes.
+    pub suspect_turn: tokio::sync::Mutex<()>,
+    /// The coordinators that are late with a reply, and until when new operations avoid them.
+    silent: Mutex<FxHashMap<NodeId, Instant>>,
+    pub repairs: RegisterRepairs,
+}
+
+impl RegisterState {
+    pub fn new(proposer: u64, intents: Box<dyn IntentResolver>) -> Self {
+        Self {
+            ballots: Ballots::new(proposer),
+            queues: OperationQueues::default(),
+            locks: LockQueues::default(),
+            large_prepares: LargePrepares::default(),
+            whole_accepts: WholeAccepts::default(),
+            dropped_receipts: Mutex::new(DroppedReceipts::new(proposer)),
+            intents,
+            suspect_turn: tokio::sync::Mutex::default(),
+            silent: Mutex::default(),
+            repairs: RegisterRepairs::default(),
+        }
+    }
+
+    pub(crate) fn is_silent(&self, node: NodeId, now: Instant) -> bool {
+        self.silent.lock().get(&node).is_some_and(|until| now < *until)
+    }
+
+    /// Avoids a coordinator until the given time, or with `None` no longer.
+    pub(crate) fn set_silent(&self, node: NodeId, until: Option<Instant>) {
+        match until {
+            Some(until) => self.silent.lock().insert(node, until),
+            None => self.silent.lock().remove(&node),
+        };
+    }
+}
