@@ -488,3 +488,29 @@ fn a_plan_warns_of_a_new_member_only_if_it_does_not_run() {
         });
     }
 }
+
+#[test]
+fn a_plan_warns_of_a_replacement_that_cannot_be_meant() {
+    run(4, async |cluster, node| {
+        cluster.join(4).await;
+        wait(cluster, 5).await;
+        let name = TestCluster::name_of;
+        let obstacles_of = async |pairs: &[(u32, u32)]| {
+            node.operator().clear_staged().await.unwrap();
+            for (old, new) in pairs {
+                let old = cluster.node(*old).await.node();
+                let new = cluster.node(*new).await.node();
+                cluster.stage(Wish::Replace { old, new, forced: false }).await.unwrap();
+            }
+            node.operator().plan().await.unwrap();
+            node.operator().planned_obstacles().await
+        };
+
+        assert_eq!(obstacles_of(&[(3, 4)]).await, []);
+        let swapped = PlanObstacle::ReplacementHasSlots { old: name(4), new: name(3) };
+        assert_eq!(obstacles_of(&[(4, 3)]).await, [swapped]);
+        assert_eq!(obstacles_of(&[(2, 4), (3, 4)]).await, [PlanObstacle::ReplacesSeveral(name(4))]);
+        let chained = PlanObstacle::ReplacementLeaves { old: name(2), new: name(3) };
+        assert_eq!(obstacles_of(&[(2, 3), (3, 4)]).await, [chained]);
+    });
+}

@@ -25,6 +25,8 @@ pub(in crate::node) struct MemberChange {
     pub(super) forced: Vec<NodeId>,
     /// The members that hand off their slots and leave.
     pub(super) leaving: Vec<NodeId>,
+    /// The old and the new node of each replacement.
+    pub(super) replacements: Vec<(NodeId, NodeId)>,
     /// The owners once earlier plans are carried out.
     pub(super) before: Placement,
     /// The owners once this plan is carried out.
@@ -62,11 +64,25 @@ impl MemberChange {
             let all = state.wishes().into_iter().filter_map(|stage| stage.wish.leaver());
             all.filter(|(_, forced)| *forced == is_forced).map(|(node, _)| node).collect()
         };
+        let replacement = |stage: Stage| match stage.wish {
+            Wish::Replace { old, new, .. } => Some((old, new)),
+            _ => None,
+        };
+        let replacements = state.wishes().into_iter().filter_map(replacement).collect();
+
         // The id of an operator's plan is that of the entry which has stored it.
         let id = ChangeId(!plan.id.0);
         let deltas = vec![Change::PutPlan(plan.clone()).into(), Change::Commit(plan.id).into()];
         let (_, committed) = state.next_of_any(id, &deltas)?;
-        Ok(Self { deltas, forced: leavers(true), leaving: leavers(false), before, after, committed })
+        Ok(Self {
+            deltas,
+            forced: leavers(true),
+            leaving: leavers(false),
+            replacements,
+            before,
+            after,
+            committed,
+        })
     }
 
     /// Stages `wishes`, and plans them together with the members that have joined.

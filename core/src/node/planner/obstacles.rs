@@ -3,7 +3,7 @@
 use super::{ClusterDescription, MemberChange};
 use crate::{
     caspaxos::Quorums,
-    consensus::DecidedState,
+    consensus::{DecidedState, Member, MemberStatus},
     membership::planning,
     node::{REPLICAS_DEFAULT, ReplicaFault},
     ring::{PartitionSlots, Phase, Placement, SlotEntry},
@@ -61,6 +61,27 @@ pub enum PlanObstacle {
         /// The members between which it relays.
         ends: [String; 2],
     },
+    /// The new node of a replacement has slots of its own, as when the two names are swapped.
+    #[error(
+        "{new} owns slots already, so this only removes {old}: name the old node first, and a new node second"
+    )]
+    ReplacementHasSlots {
+        /// The member that leaves.
+        old: String,
+        /// The member that gets its slots.
+        new: String,
+    },
+    /// The new node of a replacement leaves too.
+    #[error("{new} leaves too, so it can't replace {old}")]
+    ReplacementLeaves {
+        /// The member that leaves.
+        old: String,
+        /// The member that should get its slots.
+        new: String,
+    },
+    /// This node replaces several members.
+    #[error("{0} replaces several members, so the cluster shrinks")]
+    ReplacesSeveral(String),
 }
 
 impl PlanObstacle {
@@ -78,7 +99,8 @@ impl ClusterDescription {
         let lost: Vec<NodeId> =
             change.forced.iter().copied().filter(|node| self.state.is_involved(*node)).collect();
 
-        let mut obstacles = self.unhealthy_members(change, &lost);
+        let mut obstacles = self.odd_replacements(change);
+        obstacles.extend(self.unhealthy_members(change, &lost));
         obstacles.extend(change.forced.iter().filter_map(|node| self.dispute(*node, &change.forced)));
         obstacles.extend(lost.iter().filter_map(|node| self.sole_replicas_at_risk(*node)));
         obstacles.extend(self.weakened_partitions(change, &lost));
@@ -119,6 +141,34 @@ impl ClusterDescription {
 
     fn partitions(&self) -> impl Iterator<Item = &PartitionSlots> {
         partitions_of(&self.state)
+    }
+
+    /// Returns the replacements whose new node would not simply take the place of the old one.
+    fn odd_replacements(&self, change: &MemberChange) -> Vec<PlanObstacle> {
+        let leaves = |node: NodeId| {
+            let stays = |member: &Member| member.status == MemberStatus::Valid;
+            !change.committed.member(node).is_some_and(stays)
+        };
+        let has_slots = |node: NodeId| {
+            let mut slots = change.before.partitions.iter().flat_map(|partition| &partition.slots);
+            slots.any(|slot| slot.owner.node == node)
+        };
+
+        let mut heirs = BTreeSet::new();
+        let mut obstacles = Vec::new();
+        for &(old, heir) in &change.replacements {
+            let old = self.name_of(old);
+            let new = self.name_of(heir);
+            let is_first = heirs.insert(heir);
+            if leaves(heir) {
+                obstacles.push(PlanObstacle::ReplacementLeaves { old, new });
+            } else if has_slots(heir) {
+                obstacles.push(PlanObstacle::ReplacementHasSlots { old, new });
+            } else if !is_first {
+                obstacles.push(PlanObstacle::ReplacesSeveral(new));
+            }
+        }
+        obstacles
     }
 
     fn unhealthy_members(&self, change: &MemberChange, lost: &[NodeId]) -> Vec<PlanObstacle> {

@@ -3,7 +3,7 @@
 use crate::sim::combined::{
     site::{CheckResult, eventually, failed, within},
     swarm::{
-        Evidence, Knob,
+        Knob,
         operator::{Operator, elements},
         oracles::Oracle,
         plan::Step,
@@ -200,7 +200,6 @@ impl Operator<'_> {
             Some(0) => "although the new node gets other slots",
             _ => "although the new node has slots",
         };
-        let violation = format!("a replacement is planned without a warning, {problem}: {plan}");
-        self.site.excuse_if_known(violation, Evidence::default())
+        Err(format!("a replacement is planned without a warning, {problem}: {plan}"))
     }
 }
