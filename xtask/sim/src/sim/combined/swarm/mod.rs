@@ -91,7 +91,8 @@ impl Site {
         control.net().set_links(link.clone());
 
         let distance = Duration::from_millis(knobs.get(Knob::DistanceMs).into());
-        let far = Link { latency_min: distance, latency_max: distance + link.latency_max, ..link.clone() };
+        // QUIC takes reordering for loss. On a long path that would also limit the bandwidth, to about 100 kB/s.
+        let far = Link { latency_min: distance, latency_max: distance, ..link.clone() };
         for other in self.all_but(&[DISTANT_NODE]).into_iter().filter(|_| !distance.is_zero()) {
             control.net().set_link(DISTANT_NODE, other, far.clone());
             control.net().set_link(other, DISTANT_NODE, far.clone());
