@@ -70,6 +70,7 @@ const DELIVERY_DEADLINE: Duration = Duration::from_secs(10);
 /// Minimum pause between the rounds if clusters are linked. A replica is in flight between clusters for at most 170
 /// seconds: 20 until it is requested, 130 until it is forwarded, and a deadline of 10 on each side.
 const LINKED_PAUSE: Duration = Duration::from_secs(240);
+const _: () = assert!(LINKED_PAUSE.as_secs() > crate::replication::sink::BROUGHT_WITHIN.as_secs() + 60);
 /// If clusters are linked, each [turn](PeerClusters::turn) adds this fraction of `reap_after` to the required age.
 const PART_OF_TURN: u32 = 48;
 /// Partitions queried concurrently on behalf of another cluster.

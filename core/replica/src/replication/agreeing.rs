@@ -7,10 +7,10 @@
 
 use super::{
     LinkPolicySlot,
+    client::{LinkClient, unexpected_reply},
     message::{LinkAgree, LinkAgreed, LinkEndpoint, OverItem},
     record::{ClusterLink, LinkSettings, linked},
     scope::Scope,
-    sink::{LinkClient, unexpected_reply},
     source,
 };
 use crate::{

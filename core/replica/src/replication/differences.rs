@@ -17,7 +17,7 @@ const RESTS: u32 = 20;
 /// A service and one of its leaves.
 type Cell = (usize, u16);
 /// The local and the remote hash of a leaf.
-type Sums = (u64, u64);
+pub(super) type Sums = (u64, u64);
 
 /// Differing leaves, with their local and remote hashes.
 pub(super) type Differing = Vec<(CellRange, Sums)>;
@@ -30,6 +30,23 @@ struct Looked {
     whole_at: Option<Instant>,
     /// The scan yielded no rows.
     is_vain: bool,
+}
+
+/// A leaf with a large row, from its first transfer until a round has compared it again.
+#[derive(Debug, Clone, Copy)]
+struct LargeLeaf {
+    /// This cluster has every row that the remote leaf had at this time.
+    whole_at: Option<Instant>,
+    stage: TransferStage,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum TransferStage {
+    Running,
+    /// The transfer has ended in this round, whose hashes may be older.
+    Ended,
+    /// The transfer has ended before this round.
+    Comparable,
 }
 
 /// The differing leaves of one link.
@@ -50,6 +67,11 @@ pub(super) struct Differences {
     rests_until: Instant,
     /// The earliest time since which a changed but skipped leaf may lack rows.
     unsure_since: Option<Instant>,
+    large: FxHashMap<Cell, LargeLeaf>,
+    /// The hashes of the pieces, by their first leaves, that differ only in leaves whose transfer is running.
+    waiting_pieces: FxHashMap<Cell, Sums>,
+    /// The time up to which this cluster has all remote writes, apart from those in `large`.
+    compared_at: Option<Instant>,
 }
 
 impl Differences {
@@ -64,6 +86,9 @@ impl Differences {
             spent: Duration::ZERO,
             rests_until: now,
             unsure_since: None,
+            large: FxHashMap::default(),
+            waiting_pieces: FxHashMap::default(),
+            compared_at: None,
         }
     }
 
@@ -74,6 +99,10 @@ impl Differences {
             self.looked_since = now;
         }
         self.suspects = mem::take(&mut self.differing);
+        for (cell, leaf) in self.large.iter_mut().filter(|(_, leaf)| leaf.stage != TransferStage::Running) {
+            leaf.stage = TransferStage::Comparable;
+            self.suspects.insert(*cell);
+        }
         (self.began, self.unsure_since) = (now, None);
         let spent = mem::take(&mut self.spent);
         if !spent.is_zero() {
@@ -87,6 +116,9 @@ impl Differences {
         let mut are_left_out = false;
         cells.retain(|(range, sums)| {
             let cell = (service, range.first);
+            if is_in_transfer(&self.large, cell) {
+                return false;
+            }
             if let Some(looked) = self.looked.get(&cell).copied() {
                 let is_same = looked.sums == *sums && looked.whole_at.is_some();
                 let whole_at = if is_same { Some(self.began) } else { looked.whole_at };
@@ -115,7 +147,7 @@ impl Differences {
         &mut self,
         service: usize,
         cells: impl Iterator<Item = &'a (CellRange, Sums)>,
-        Brought { rows, is_whole }: Brought,
+        Brought { rows, is_whole, .. }: Brought,
         [since, now]: [Instant; 2],
     ) {
         let is_vain = rows == 0;
@@ -123,17 +155,85 @@ impl Differences {
             self.spent += now.saturating_duration_since(since);
         }
         let looked = |sums: Sums| Looked { sums, whole_at: is_whole.then_some(since), is_vain };
-        self.looked_now.extend(cells.map(|(cell, sums)| ((service, cell.first), looked(*sums))));
+        let cells = cells.map(|(cell, sums)| ((service, cell.first), looked(*sums)));
+        self.looked_now.extend(cells.filter(|(cell, _)| !is_in_transfer(&self.large, *cell)));
     }
 
-    /// Returns the time up to which this cluster has all remote writes, given that this round compared everything.
-    /// `before` is the start of the previous round.
-    pub(super) fn whole_at(&self, before: Option<Instant>) -> Option<Instant> {
+    /// Records that a leaf is fetched outside the rounds, which skip it meanwhile.
+    pub(super) fn begin_transfer(&mut self, service: usize, leaf: CellRange) {
+        let cell = (service, leaf.first);
+        let whole_at = self.large.get(&cell).map_or(self.compared_at, |earlier| earlier.whole_at);
+        self.large.insert(cell, LargeLeaf { whole_at, stage: TransferStage::Running });
+        self.looked_now.remove(&cell);
+    }
+
+    /// Records the end of a transfer. `scan` has the arguments of [`Self::looked_through`], unless the leaf must be fetched again.
+    pub(super) fn end_transfer(
+        &mut self,
+        service: usize,
+        leaf: (CellRange, Sums),
+        scan: Option<(Brought, [Instant; 2])>,
+    ) {
+        self.waiting_pieces.clear();
+        let cell = (service, leaf.0.first);
+        let Some(ended) = self.large.remove(&cell) else { return };
+        if let Some((brought, span)) = scan {
+            self.looked_through(service, [leaf].iter(), brought, span);
+        }
+
+        let whole_since = scan.and_then(|(brought, [since, _])| brought.is_whole.then_some(since));
+        self.large.insert(
+            cell,
+            LargeLeaf { whole_at: whole_since.or(ended.whole_at), stage: TransferStage::Ended },
+        );
+    }
+
+    /// Records the differing leaves of a piece, so that later rounds can skip it while it only waits for transfers.
+    pub(super) fn note_piece(
+        &mut self,
+        service: usize,
+        (piece, sums): (CellRange, Sums),
+        leaves: &Differing,
+    ) {
+        let is_running = |(leaf, _): &(CellRange, Sums)| {
+            self.large.get(&(service, leaf.first)).is_some_and(|it| it.stage == TransferStage::Running)
+        };
+        if !leaves.is_empty() && leaves.iter().all(is_running) {
+            self.waiting_pieces.insert((service, piece.first), sums);
+        }
+    }
+
+    /// Whether nothing has changed in a piece that only waits for transfers. Its leaves would take bandwidth from them.
+    pub(super) fn is_waiting(&self, service: usize, (piece, sums): (CellRange, Sums)) -> bool {
+        self.waiting_pieces.get(&(service, piece.first)) == Some(&sums)
+    }
+
+    pub(super) fn is_transferring(&self) -> bool {
+        self.large.values().any(|leaf| leaf.stage != TransferStage::Comparable)
+    }
+
+    pub(super) fn has_large_leaves(&self) -> bool {
+        !self.large.is_empty()
+    }
+
+    /// Records that this round has compared everything, and returns the time up to which this cluster has all remote writes.
+    /// `before` is the start of the previous round, if that was complete too.
+    pub(super) fn complete_round(&mut self, before: Option<Instant>) -> Option<Instant> {
+        self.compared_at = self.whole_at(before.or(self.compared_at));
+        self.large.retain(|_, leaf| leaf.stage != TransferStage::Comparable);
+        self.large.values().map(|leaf| leaf.whole_at).fold(self.compared_at, Option::min)
+    }
+
+    fn whole_at(&self, before: Option<Instant>) -> Option<Instant> {
         // Leaves that differ for the first time lack only writes made since the previous round.
         let is_news = self.differing.iter().any(|cell| !self.suspects.contains(cell));
         let whole_at = if is_news { before } else { Some(self.began) };
         whole_at.map(|at| self.unsure_since.map_or(at, |unsure| unsure.min(at)))
     }
+}
+
+fn is_in_transfer(large: &FxHashMap<Cell, LargeLeaf>, cell: Cell) -> bool {
+    large.get(&cell).is_some_and(|leaf| leaf.stage != TransferStage::Comparable)
 }
 
 #[cfg(test)]
@@ -157,7 +257,7 @@ mod tests {
         assert!(!is_looked_through(&mut differences, (1, 2)), "it may be on its way");
         differences.begin_round(at(2));
         assert!(is_looked_through(&mut differences, (1, 2)));
-        let brought = |rows: usize| Brought { rows, is_whole: true };
+        let brought = |rows: usize| Brought { rows, ..Brought::default() };
         differences.looked_through(0, [(CELL, (1, 2))].iter(), brought(0), [at(2), at(3)]);
         differences.begin_round(at(4));
         assert!(!is_looked_through(&mut differences, (1, 2)), "nothing has changed");
@@ -179,6 +279,30 @@ mod tests {
     }
 
     #[test]
+    fn a_large_leaf_holds_back_the_lag_until_it_has_arrived() {
+        let start = Sim::new(1).node_env(0).now();
+        let at = |secs: u64| start + Duration::from_secs(secs);
+        let mut differences = Differences::new(start);
+        let round = |differences: &mut Differences, secs: u64| {
+            differences.begin_round(at(secs));
+            let is_scanned = is_looked_through(differences, (1, 2));
+            if is_scanned {
+                differences.begin_transfer(0, CELL);
+            }
+            (is_scanned, differences.complete_round(Some(at(secs - 2))))
+        };
+        assert_eq!(round(&mut differences, 2), (false, Some(at(0))));
+        assert_eq!(round(&mut differences, 4), (true, Some(at(0))));
+        assert_eq!(round(&mut differences, 6), (false, Some(at(0))), "one transfer at a time");
+
+        differences.end_transfer(0, (CELL, (1, 2)), None);
+        assert_eq!(round(&mut differences, 8), (true, Some(at(0))), "a failed transfer does not rest");
+
+        differences.end_transfer(0, (CELL, (1, 2)), Some((Brought::default(), [at(8), at(9)])));
+        assert_eq!(round(&mut differences, 10), (false, Some(at(10))), "the remote leaf has nothing new");
+    }
+
+    #[test]
     fn what_had_to_be_left_out_rests_and_is_tried_again_though_nothing_has_changed() {
         let start = Sim::new(1).node_env(0).now();
         let at = |secs: u64| start + Duration::from_secs(secs);
@@ -188,7 +312,7 @@ mod tests {
             differences.begin_round(at(secs));
             let are_left_out = differences.keep_suspects(0, &mut cells);
             if !cells.is_empty() {
-                let brought = Brought { rows: 0, is_whole: false };
+                let brought = Brought { is_whole: false, ..Brought::default() };
                 differences.looked_through(0, cells.iter(), brought, [at(secs), at(secs + 1)]);
             }
             (cells.len(), are_left_out)

@@ -2,9 +2,10 @@
 //! soon as it has any.
 
 use super::{
+    client::unexpected_reply,
     message::{LinkAnswer, LinkEndpoint, LinkQuestion, LinkRow, LiveRows},
     scope::Scope,
-    sink::{BROUGHT_WITHIN, LinkSink, unexpected_reply},
+    sink::{BROUGHT_WITHIN, LinkSink},
 };
 use crate::{dispatch::Shared, reply::Failure, topology::Topology};
 use futures_util::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};

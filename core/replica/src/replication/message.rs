@@ -1,7 +1,7 @@
 //! Messages of cross-cluster replication. The requester is not a member of this cluster, so each request proves that it knows
 //! the link's secret.
 
-use crate::{consensus::PropertySet, membership::token::JoinSecret};
+use crate::{consensus::PropertySet, membership::token::JoinSecret, ring::Arcs, store::range_of_cell};
 use rondel_proto::{
     id::{Lineage, Position},
     message, wire,
@@ -87,6 +87,33 @@ pub struct LinkConfirm {
     pub rows: Vec<RowDigest>,
 }
 
+/// As [`LinkQuestion::Rows`], but the reply ends at a large row, and only names it.
+#[message(id = 58, reply = LinkFetched, crate = rondel_proto, released = none)]
+pub struct LinkFetch {
+    /// See [`JoinSecret::proof`].
+    pub proof: [u8; 32],
+    pub service: u32,
+    pub layout: u64,
+    pub first: Position,
+    pub last: Position,
+    pub digests: Vec<u64>,
+}
+
+/// The reply to [`LinkFetch`].
+#[wire(crate = rondel_proto, released = none)]
+pub struct LinkFetched {
+    pub rows: LinkRows,
+    /// The position of a large row that the requester lacks.
+    pub large: Option<Position>,
+}
+
+/// Asks for the ranges in which the responding node may lack writes that its cluster has acknowledged.
+#[message(id = 59, reply = Arcs, crate = rondel_proto, released = none)]
+pub struct LinkAskMissed {
+    /// See [`JoinSecret::proof`].
+    pub proof: [u8; 32],
+}
+
 /// Identifies one state of a row.
 #[wire(crate = rondel_proto, released = none)]
 pub struct RowDigest {
@@ -114,6 +141,13 @@ pub struct LinkAgreed {
 pub struct CellRange {
     pub(crate) first: u16,
     pub(crate) last: u16,
+}
+
+impl CellRange {
+    /// Returns the first and the last position.
+    pub(crate) fn positions(self) -> (Position, Position) {
+        (range_of_cell(self.first.into()).0, range_of_cell(self.last.into()).1)
+    }
 }
 
 /// A node's address and identity, as a linked cluster needs them.

@@ -10,6 +10,7 @@
 //! collected in all clusters together ([`agreeing`]).
 
 pub mod agreeing;
+pub mod client;
 mod differences;
 pub mod live;
 pub mod message;

@@ -1,7 +1,7 @@
 //! The source of cross-cluster replication: serves this node's part of the ring to the other cluster. It only reads.
 
 use super::{
-    message::{CellRange, LinkMap, LinkRow, LinkRows, RowDigest},
+    message::{CellRange, LinkFetched, LinkMap, LinkRow, LinkRows, RowDigest},
     record::endpoints_of,
     scope::Scope,
 };
@@ -9,7 +9,7 @@ use crate::{
     anti_entropy::{compare::digest_of, exchange::comparable},
     dispatch::Shared,
     reply::{Failure, FailureCode},
-    ring::{Partition, REPLICAS_MAX},
+    ring::{Arcs, Partition, REPLICAS_MAX},
     store::{
         CellSums, RowKey, StoreError, range_of_cell,
         row::{Body, Row},
@@ -29,6 +29,13 @@ pub(super) const BYTES_MAX: usize = 1 << 20;
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Rows processed between yields.
 const ROWS_PER_TURN: usize = 32;
+
+/// What a reply does with a row of more than [`BYTES_MAX`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LargeRows {
+    Send,
+    Name,
+}
 
 /// Returns the index of the service with this code. Fails if its schema version here is not `layout`.
 pub fn service(shared: &Shared, code: u32, layout: u64) -> Result<usize, Failure> {
@@ -74,6 +81,15 @@ pub fn map(shared: &Shared, topology: &Topology, settings: [u8; 32]) -> LinkMap 
     }
 }
 
+/// Returns the ranges in which this node may lack writes that other owners have acknowledged.
+pub fn missed(shared: &Shared) -> Arcs {
+    // A node learns what it has missed only when it reaches the others again.
+    let peers = shared.peers();
+    let down = peers.values().filter(|peer| !peer.up).count();
+    let is_cut_off = 2 * down > peers.len() + 1;
+    if is_cut_off { Arcs::ALL } else { shared.handoff.missed_writes.incomplete(shared.env.now()) }
+}
+
 /// Returns the hash of each range; `None` for a range that this node can't compare now.
 pub fn sums(shared: &Shared, topology: &Topology, service: usize, of: &[CellRange]) -> Vec<Option<u64>> {
     cells(shared, topology, service, of)
@@ -94,7 +110,7 @@ fn cells(shared: &Shared, topology: &Topology, service: usize, of: &[CellRange])
 }
 
 fn sum(shared: &Shared, topology: &Topology, service: usize, of: CellRange) -> Option<u64> {
-    let (first, last) = (range_of_cell(of.first.into()).0, range_of_cell(of.last.into()).1);
+    let (first, last) = of.positions();
     let partition = within_one(topology, first, last)?;
     comparable(shared, topology, service, partition.index())?;
     let of = &shared.master.services[service];
@@ -116,7 +132,8 @@ pub async fn rows(
     (first, last): (Position, Position),
     digests: Vec<u64>,
     scope: &Scope,
-) -> Result<LinkRows, Failure> {
+    large_rows: LargeRows,
+) -> Result<LinkFetched, Failure> {
     let not_now =
         || Failure::because(FailureCode::NotReady, "this node cannot serve that part of the ring now");
     let partition = within_one(topology, first, last).ok_or_else(not_now)?;
@@ -126,22 +143,28 @@ pub async fn rows(
     let store = &**shared.store(of.storage);
     let mut pages = TablePages::new(items_table(of.code), (first, last)).with_page_size(ROWS_MAX, BYTES_MAX);
     let mut reached = None;
+    let mut large = None;
 
-    while let Some(rows) = read_in_time(shared, pages.next_unpaced(store)).await? {
+    'pages: while let Some(rows) = read_in_time(shared, pages.next_unpaced(store)).await? {
         for (number, (at, row)) in rows.into_iter().enumerate() {
             if number % ROWS_PER_TURN == ROWS_PER_TURN - 1 {
                 tokio::task::yield_now().await;
             }
             // Keys at one position stay in one reply, so that a position can serve as the cursor.
-            if let Some(reached) = reached.filter(|reached| bytes >= BYTES_MAX && *reached != at.position) {
+            let is_full = bytes >= BYTES_MAX || large.is_some();
+            if let Some(reached) = reached.filter(|reached| is_full && *reached != at.position) {
                 found.upto = reached;
-                shared.handoff.transfer_limit.take(&shared.env, bytes as u64).await;
-                return Ok(found);
+                break 'pages;
             }
             reached = Some(at.position);
             match (digest_of(of, &at, &row), of.row(&at, &row, false)) {
                 (Some(digest), _) if known.contains(&digest.0) => {}
                 _ if !scope.of(of.name, &at.key).compared => {}
+                (Some(_), Ok(Row { body: Body::Item(item), .. }))
+                    if item.len() > BYTES_MAX && large_rows == LargeRows::Name =>
+                {
+                    large = Some(at.position);
+                }
                 (Some(_), Ok(Row { body: Body::Item(item), .. })) => {
                     bytes += at.key.len() + item.len();
                     found.rows.push(LinkRow { key: at.key.to_vec(), item: item.to_vec() });
@@ -152,7 +175,7 @@ pub async fn rows(
     }
 
     shared.handoff.transfer_limit.take(&shared.env, bytes as u64).await;
-    Ok(found)
+    Ok(LinkFetched { rows: found, large })
 }
 
 /// Returns for each row whether [`rows`] would send it now, with the same digest.

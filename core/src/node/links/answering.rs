@@ -8,11 +8,12 @@ use crate::{
     replication::{
         agreeing, live,
         message::{
-            LinkAgree, LinkAgreed, LinkAnswer, LinkAsk, LinkConfirm, LinkEndpoint, LinkQuestion, hash_of,
+            LinkAgree, LinkAgreed, LinkAnswer, LinkAsk, LinkAskMissed, LinkConfirm, LinkEndpoint, LinkFetch,
+            LinkQuestion, hash_of,
         },
         record::{LinkRecord, LinkedCluster},
         scope::Scope,
-        source,
+        source::{self, LargeRows},
     },
     reply::{Failure, FailureCode, Outcome},
     transport::PeerInfo,
@@ -43,7 +44,12 @@ impl Node {
         }
         let link = links.into_iter().find(|(_, link)| link.with.is_some() && proves(link));
         let (name, _) = link.ok_or_else(|| refused("it has no such link, or has ended it"))?;
-        Ok(self.give(&name, question).await?.encode())
+        let answer = self.give(&name, question).await?;
+        // A long poll or a slow read may have begun before a pause.
+        if matches!(answer, LinkAnswer::Live(_) | LinkAnswer::Rows(_)) {
+            self.check_not_paused(&name)?;
+        }
+        Ok(answer.encode())
     }
 
     /// Answers a remote cluster's garbage collection: reports which items may be collected, or collects them.
@@ -60,9 +66,7 @@ impl Node {
         let Some((name, _)) = links.iter().find(|(_, link)| knows(link)) else {
             return Err(refused("it has no such link, or has ended it"));
         };
-        if self.link_terms(name).is_paused {
-            return Err(refused("the link is paused there"));
-        }
+        self.check_not_paused(name)?;
         let yes = agreeing::serve(&self.shared, &topology, &self.links.neighbours, name, ask).await?;
         Ok(LinkAgreed { yes }.encode())
     }
@@ -73,22 +77,60 @@ impl Node {
         from: &PeerInfo,
         ask: LinkConfirm,
     ) -> Outcome {
-        self.check_answers_links()?;
-        let proves =
-            |link: &LinkRecord| link.with.is_some() && link.secret.is_proved(&ask.proof, &from.fingerprint);
-        let link = self.links().into_iter().find(|(_, link)| proves(link));
-        let (name, _) = link.ok_or_else(|| refused("it has no such link, or has ended it"))?;
-        let terms = self.link_terms(&name);
-        if terms.is_paused || !terms.gives {
-            return Err(refused("it sends no data over this link now"));
-        }
-
-        let not_serving = || Failure::new(FailureCode::NotServing);
-        let scope = Scope::new(self.links.carries.get().ok_or_else(not_serving)?, &terms.only);
-        let topology = self.shared.topology().ok_or_else(not_serving)?;
+        let (_, scope) = self.outbound_link(from, &ask.proof)?;
+        let topology = self.shared.topology().ok_or_else(|| Failure::new(FailureCode::NotServing))?;
         let service = source::service(&self.shared, ask.service, ask.layout)?;
         let yes = source::confirm(&self.shared, &topology, service, ask.rows, &scope).await?;
         Ok(LinkAgreed { yes }.encode())
+    }
+
+    /// Sends a remote cluster the rows that it lacks, up to the first large one.
+    pub(in crate::node) async fn on_link_fetch(self: &Arc<Self>, from: &PeerInfo, ask: LinkFetch) -> Outcome {
+        let (name, scope) = self.outbound_link(from, &ask.proof)?;
+        let topology = self.shared.topology().ok_or_else(|| Failure::new(FailureCode::NotServing))?;
+        let service = source::service(&self.shared, ask.service, ask.layout)?;
+
+        let range = (ask.first, ask.last);
+        let fetched =
+            source::rows(&self.shared, &topology, service, range, ask.digests, &scope, LargeRows::Name)
+                .await?;
+        self.check_not_paused(&name)?;
+        Ok(fetched.encode())
+    }
+
+    /// Tells a remote cluster where this node may lack writes.
+    pub(in crate::node) fn on_link_ask_missed(
+        self: &Arc<Self>,
+        from: &PeerInfo,
+        ask: &LinkAskMissed,
+    ) -> Outcome {
+        self.outbound_link(from, &ask.proof)?;
+        Ok(source::missed(&self.shared).encode())
+    }
+
+    /// Returns the name and the filter of the link whose secret the requester proves, if it sends data now.
+    fn outbound_link(
+        self: &Arc<Self>,
+        from: &PeerInfo,
+        proof: &[u8; 32],
+    ) -> Result<(String, Scope), Failure> {
+        self.check_answers_links()?;
+        let proves =
+            |link: &LinkRecord| link.with.is_some() && link.secret.is_proved(proof, &from.fingerprint);
+        let link = self.links().into_iter().find(|(_, link)| proves(link));
+        let (name, _) = link.ok_or_else(|| refused("it has no such link, or has ended it"))?;
+
+        self.check_not_paused(&name)?;
+        let terms = self.link_terms(&name);
+        if !terms.gives {
+            return Err(refused("it sends no data over this link"));
+        }
+        let carries = self.links.carries.get().ok_or_else(|| Failure::new(FailureCode::NotServing))?;
+        Ok((name, Scope::new(carries, &terms.only)))
+    }
+
+    fn check_not_paused(self: &Arc<Self>, name: &str) -> Result<(), Failure> {
+        if self.link_terms(name).is_paused { Err(refused("the link is paused there")) } else { Ok(()) }
     }
 
     pub(super) fn check_answers_links(&self) -> Result<(), Failure> {
@@ -164,9 +206,10 @@ impl Node {
             }
             LinkQuestion::Rows { service, layout, first, last, digests } => {
                 let service = source::service(shared, service, layout)?;
+                let scope = scope()?;
                 let rows =
-                    source::rows(shared, &topology, service, (first, last), digests, &scope()?).await?;
-                LinkAnswer::Rows(rows)
+                    source::rows(shared, &topology, service, (first, last), digests, &scope, LargeRows::Send);
+                LinkAnswer::Rows(rows.await?.rows)
             }
         })
     }

@@ -6,9 +6,9 @@ use crate::{
     membership::JoinToken,
     node::{ChangeError, Node, Operator, peers::control::owned},
     replication::{
+        client::LinkClient,
         message::{LinkCheck, LinkChecked, LinkEndpoint},
         record::LinkRecord,
-        sink::LinkClient,
     },
     reply::{Failure, FailureCode, Outcome},
     transport::PeerInfo,

@@ -7,17 +7,18 @@ use crate::{
     env::Backoff,
     node::{ChangeError, Cluster, Node, Operator},
     replication::{
+        client::{LinkClient, unexpected_reply},
         live,
         message::{LinkAnswer, LinkEndpoint, LinkMap, LinkQuestion, hash_of},
         record::{LinkRecord, LinkSettings, LinkedCluster},
         scope::Scope,
-        sink::{LinkClient, LinkSink, Tally, is_ring, unexpected_reply},
+        sink::{LinkSink, Tally, is_ring},
     },
     reply::{Failure, FailureCode},
     ring::REPLICAS_MAX,
     topology::{LINK_TERMS, Topology},
 };
-use futures_util::future::{BoxFuture, join, join3, select};
+use futures_util::future::{BoxFuture, join, join5, select};
 use parking_lot::Mutex;
 use rondel_proto::{message, wire};
 use std::{
@@ -52,6 +53,12 @@ struct LinkReport {
     bytes: u64,
     is_copying: bool,
     error: Option<String>,
+}
+
+impl LinkReports {
+    pub(super) fn is_copying(&self, link: &str) -> bool {
+        self.links.get(link).is_some_and(|report| report.is_copying)
+    }
 }
 
 /// Asks a member for its retained tombstones and warnings.
@@ -116,6 +123,7 @@ impl Node {
         if tallies.get(&name).is_some_and(|known| Arc::ptr_eq(known, &tally)) {
             tallies.remove(&name);
             self.links.remarks.lock().remove(&name);
+            self.links.sinks.lock().remove(&name);
         }
     }
 
@@ -139,15 +147,16 @@ impl Node {
             };
             let scope = Scope::new(carries, &self.link_terms(name).only);
             let taker = LinkSink::new(LinkClient::new(&self.shared, &link.secret), scope, tally.clone());
+            let taker = Arc::new(taker);
+            self.links.sinks.lock().insert(name.to_owned(), Arc::downgrade(&taker));
+
             let mut known = RemoteCluster::default();
             let rounds = async {
                 let mut backoff = Backoff::new(EVERY_MIN, EVERY_MAX);
                 let mut all_terms = Cluster(self.clone()).properties_of(LINK_TERMS);
                 loop {
                     let with = self.links().remove(name).and_then(|link| link.with);
-                    let terms = self.link_terms(name);
-                    taker.apply_settings(&terms);
-                    let with = with.filter(|_| !terms.is_paused);
+                    let with = with.filter(|_| !self.link_terms(name).is_paused);
                     let mut is_alike = false;
                     if let (Some(topology), Some(with)) =
                         (self.shared.topology().filter(|_| self.answers_members()), with)
@@ -169,7 +178,9 @@ impl Node {
                     }
                 }
             };
-            join3(rounds, live::take(&taker), self.announce_addresses(name, &taker.other)).await;
+            let settings = self.follow_link_settings(name, &taker);
+            let addresses = self.announce_addresses(name, &taker.other);
+            join5(settings, rounds, taker.transfer_large_leaves(), live::take(&taker), addresses).await;
         })
     }
 
@@ -207,6 +218,8 @@ impl Node {
         known.best = Some(door);
         let is_alike = match taker.is_open() {
             true => taker.round(topology, &map).await,
+            // A pause that has begun since the start of this round leaves the lag growing.
+            false if self.link_terms(name).takes => false,
             false => {
                 taker.report_no_inbound();
                 false
@@ -280,9 +293,9 @@ impl Node {
     pub(in crate::node) fn link_reports(&self) -> LinkReports {
         let now = self.shared.env.now();
         let report = |tally: &Arc<Mutex<Tally>>| {
-            let Tally { whole_at, rows, bytes, is_copying, error, .. } = tally.lock().clone();
+            let Tally { whole_at, rows, bytes, is_copying, error, transfer_error, .. } = tally.lock().clone();
             let lag_ms = whole_at.map(|at| millis_since(at, now));
-            LinkReport { lag_ms, rows, bytes, is_copying, error }
+            LinkReport { lag_ms, rows, bytes, is_copying, error: error.or(transfer_error) }
         };
         LinkReports {
             links: self

@@ -8,8 +8,10 @@ mod answering;
 mod checking;
 mod keeping;
 mod remains;
+mod settings;
 
 pub(super) use keeping::{AskLinkNotes, AskLinks};
+pub(super) use settings::ApplyLinkSettings;
 
 use super::{ChangeError, Cluster, Node, Operator, Properties};
 use crate::{
@@ -21,9 +23,10 @@ use crate::{
     replication::{
         Carries, LinkPolicySlot,
         agreeing::LinkConnections,
+        client::LinkClient,
         message::{LinkAnswer, LinkEndpoint, LinkQuestion},
         record::{LinkRecord, LinkSettings, LinkedCluster, endpoints_of},
-        sink::{LinkClient, Tally},
+        sink::{LinkSink, Tally},
     },
     reply::{Failure, FailureCode},
     topology::{ENDED_LINKS, LINK_HOSTS, LINK_TERMS, LINKS, Topology},
@@ -31,7 +34,12 @@ use crate::{
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use parking_lot::Mutex;
 use rondel_proto::id::Lineage;
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    net::IpAddr,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 /// How long an offer can be accepted.
 const OFFERED_FOR: Duration = Duration::from_secs(24 * 3600);
@@ -50,6 +58,8 @@ const TELL_AGAIN: Duration = Duration::from_secs(2);
 pub(super) struct Links {
     carries: LinkPolicySlot,
     tallies: Mutex<BTreeMap<String, Arc<Mutex<Tally>>>>,
+    /// The sink of each running link.
+    sinks: Mutex<BTreeMap<String, Weak<LinkSink>>>,
     /// Warnings about settings that differ between the clusters, by link name.
     remarks: Mutex<BTreeMap<String, Vec<String>>>,
     pub(super) neighbours: Arc<LinkConnections>,
@@ -427,26 +437,6 @@ impl Operator<'_> {
         };
         node.end_link(name).await?;
         Ok(has_heard)
-    }
-
-    /// Pauses, resumes or rate-limits a link. The change takes effect on every node within a few seconds.
-    ///
-    /// # Errors
-    /// [`LinkError`]; nothing has changed.
-    pub async fn change_link(self, name: &str, change: LinkChange) -> Result<(), LinkError> {
-        let node = self.0;
-        let topology = node.topology_for_links()?;
-        if !node.links().contains_key(name) {
-            return Err(LinkError::Unknown(name.to_owned()));
-        }
-        let mut terms = node.link_terms(name);
-        match change {
-            LinkChange::Pause => terms.is_paused = true,
-            LinkChange::Resume => terms.is_paused = false,
-            LinkChange::Limit(limit) => terms.bytes_per_s = limit,
-        }
-        node.all_take_part(&topology, &terms).await?;
-        Ok(node.set_link_terms(name, &terms).await?)
     }
 
     /// Whether the cluster has a link or an open offer. Unlike [`Operator::links`], this contacts no other node.

@@ -5,9 +5,9 @@ use crate::{
     consensus::PropertySet,
     node::Operator,
     replication::{
+        client::LinkClient,
         message::{LinkAnswer, LinkQuestion},
         record::{LinkRecord, linked},
-        sink::LinkClient,
     },
     reply::{Failure, FailureCode},
 };

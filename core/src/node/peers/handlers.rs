@@ -36,7 +36,7 @@ use crate::{
             stale_check::{AskAside, AskReaped},
             stopping::DrainRequests,
         },
-        links::{AskLinkNotes, AskLinks},
+        links::{ApplyLinkSettings, AskLinkNotes, AskLinks},
         registers::{AcceptLoss, AcceptLossInRing, AskLoss, AskLossInRing},
         reports::{
             changes::{AskBelated, Belated, TakeCursor},
@@ -48,7 +48,9 @@ use crate::{
             transfers::AskReport,
         },
     },
-    replication::message::{LinkAddresses, LinkAgree, LinkAsk, LinkCheck, LinkConfirm},
+    replication::message::{
+        LinkAddresses, LinkAgree, LinkAsk, LinkAskMissed, LinkCheck, LinkConfirm, LinkFetch,
+    },
     request::{RequestError, missed, pipe, query, replica_lag, scan, totals, watch::listen},
     vnode::master::core_message,
 };
@@ -178,6 +180,9 @@ fn reports(table: &mut ControlTable) {
 fn replication(table: &mut ControlTable) {
     table.inline::<AskLinks>(|node, _, _| Ok(node.link_reports().encode()));
     table.inline::<AskLinkNotes>(|node, _, _| Ok(node.link_notes().encode()));
+    table.spawned::<ApplyLinkSettings, _>("link-settings", |node, from, body| async move {
+        node.on_apply_link_settings(from.node, &owned(body)?).await
+    });
     table.inline::<AskBelated>(|_, _, _| Ok(Belated::ANY_TIME.encode()));
     table
         .spawned::<LinkAsk, _>(
@@ -204,6 +209,16 @@ fn replication(table: &mut ControlTable) {
     table
         .spawned::<LinkConfirm, _>("link-confirm", |node, from, body| async move {
             node.on_link_confirm(&from, owned(body)?).await
+        })
+        .open_to_strangers(Port::Bulk);
+    table
+        .spawned::<LinkFetch, _>("link-fetch", |node, from, body| async move {
+            node.on_link_fetch(&from, owned(body)?).await
+        })
+        .open_to_strangers(Port::Bulk);
+    table
+        .spawned::<LinkAskMissed, _>("link-missed", |node, from, body| async move {
+            node.on_link_ask_missed(&from, &owned(body)?)
         })
         .open_to_strangers(Port::Bulk);
 }
@@ -340,7 +355,15 @@ mod tests {
         assert_eq!(open(Port::Requests), [JoinRequest::ID, AskState::ID]);
         assert_eq!(
             open(Port::Bulk),
-            [LinkAsk::ID, LinkAgree::ID, LinkCheck::ID, LinkAddresses::ID, LinkConfirm::ID]
+            [
+                LinkAsk::ID,
+                LinkAgree::ID,
+                LinkCheck::ID,
+                LinkAddresses::ID,
+                LinkConfirm::ID,
+                LinkFetch::ID,
+                LinkAskMissed::ID
+            ]
         );
     }
 }

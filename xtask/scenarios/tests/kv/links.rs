@@ -331,3 +331,39 @@ fn nothing_travels_while_a_link_is_paused() {
         assert!(refused.to_string().contains("no link `north`"), "{refused}");
     });
 }
+
+#[test]
+fn a_pause_and_a_limit_that_meet_both_take_effect() {
+    with_clusters(12, shapes(), set_up, |clusters| async move {
+        let [east, west] = &clusters;
+        link([east, west], ["west", "east"]).await;
+        let changes =
+            [(1, LinkChange::Pause), (2, LinkChange::Limit(Some(7)))].map(async |(node, change)| {
+                east.node(node).await.operator().change_link("west", change).await.unwrap()
+            });
+        futures_util::future::join_all(changes).await;
+
+        let status = east.node(0).await.operator().links().await.remove(0);
+        assert_eq!((status.is_paused, status.bytes_per_s), (true, Some(7)));
+    });
+}
+
+#[test]
+fn the_lag_does_not_trust_an_owner_that_has_missed_writes() {
+    with_clusters(13, [Shape::of(3), Shape::of(1)], set_up, |clusters| async move {
+        let [east, west] = &clusters;
+        let control = east.control();
+        link([east, west], ["west", "east"]).await;
+        control.sleep(COMPARED).await;
+
+        // West reaches only node 0, which has none of these writes.
+        control.net().partition(&[&[0, FAR], &[1, 2]]);
+        control.sleep(COMPARED).await;
+        put(east, 1, "missed", "e").await;
+        control.sleep(COMPARED).await;
+
+        assert_eq!(texts(west, FAR, "missed").await, [] as [&str; 0]);
+        let status = west.node(FAR).await.operator().links().await.remove(0);
+        assert!(status.lag.is_some_and(|lag| lag >= COMPARED), "{status:?}");
+    });
+}

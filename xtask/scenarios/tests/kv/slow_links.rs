@@ -2,9 +2,13 @@
 
 use crate::kv::{
     harness::{FAR, Nodes, with_clusters},
-    links::{delete, keep, link, put, set_up, texts},
+    links::{delete, keep, link, put, put_into, set_up, texts, texts_of},
 };
-use rondel_core::testing::{Link, Shape};
+use rondel_core::{
+    node::LinkChange,
+    testing::{Link, Shape},
+};
+use rondel_kv::Bucket;
 use std::time::Duration;
 
 /// 128 kbit/s.
@@ -87,5 +91,35 @@ fn a_new_large_object_crosses_once_and_holds_up_no_small_write() {
         // A second copy on the network would take as long again.
         control.sleep(Duration::from_mins(5)).await;
         assert!(texts(&west, FAR, "large").await == [large]);
+    });
+}
+
+#[test]
+fn a_small_write_that_only_a_comparison_finds_overtakes_a_large_object() {
+    during_transfer(Duration::from_mins(11), async |east, west, _| {
+        let compared = Bucket::new("compared").unwrap();
+        put_into(east, 0, &compared, "small", "x").await;
+        east.control().sleep(Duration::from_mins(1)).await;
+        assert_eq!(texts_of(west, FAR, &compared, "small").await, ["x"]);
+
+        let status = west.node(FAR).await.operator().links().await.remove(0);
+        assert!(status.is_copying && status.lag.is_none_or(|lag| lag > Duration::from_mins(1)), "{status:?}");
+    });
+}
+
+#[test]
+fn a_pause_stops_a_running_transfer() {
+    during_transfer(Duration::from_mins(3), async |east, west, large| {
+        let receiver = west.node(FAR).await;
+        receiver.operator().change_link("east", LinkChange::Pause).await.unwrap();
+        put(east, 0, "small", "x").await;
+        east.control().sleep(Duration::from_mins(6)).await;
+        for key in ["small", "large"] {
+            assert!(texts(west, FAR, key).await.is_empty(), "{key}");
+        }
+
+        receiver.operator().change_link("east", LinkChange::Resume).await.unwrap();
+        east.control().sleep(Duration::from_mins(6)).await;
+        assert!(texts(west, FAR, "large").await == [large]);
     });
 }

@@ -202,6 +202,20 @@ impl MissedWrites {
         (lack != StalenessReport::default()).then_some(lack)
     }
 
+    /// Returns the ranges in which a missed write is known or suspected.
+    pub(crate) fn incomplete(&self, now: Instant) -> Arcs {
+        if self.has_stood_still(now) {
+            return Arcs::ALL;
+        }
+
+        let known = self.known.lock();
+        let mut ranges = known.discovery.stale_ranges();
+        ranges.add(known.uncompared());
+        ranges.add(known.comparisons.after_peer_restart.ranges);
+        known.hints().for_each(|(_, hints)| ranges.add(hints.arcs));
+        ranges
+    }
+
     /// Counts the times that this node may have missed writes. Returns `None` while it is possibly stale or hints for
     /// `at` are pending.
     pub(crate) fn times_away(&self, at: Arcs, now: Instant) -> Option<u64> {

@@ -76,23 +76,6 @@ pub(super) static KNOWN_FAILURES: &[KnownFailure] = &[
         symptoms: &["of deleted updates, although no update has raced"],
         has_cause: |_, _| true,
     },
-    // A link applies its settings only between two rounds.
-    KnownFailure {
-        name: "link-pause-ignores-a-running-copy",
-        symptoms: &["arrives over a paused link that was busy"],
-        has_cause: |_, _| true,
-    },
-    KnownFailure {
-        name: "link-limit-ignores-a-running-copy",
-        symptoms: &["until a restart lifts its limit"],
-        has_cause: |_, _| true,
-    },
-    // A link compares with the first remote owner alone, even if that has missed writes.
-    KnownFailure {
-        name: "link-lag-trusts-one-replica",
-        symptoms: &["to which the link has brought all"],
-        has_cause: |run, it| was_recent(run, Disturbance::Outage, it),
-    },
     // A node gives a register's coordinator 250 ms, whatever the round trip. It then competes with it, and may lose track.
     KnownFailure {
         name: "distant-coordinator-is-taken-for-silent",
@@ -102,12 +85,6 @@ pub(super) static KNOWN_FAILURES: &[KnownFailure] = &[
             let two_round_trips_ms = 4 * run.scenario.swarm.knobs.get(Knob::DistanceMs);
             two_round_trips_ms > 250 && run.workloads.iter().any(|workload| is_meant(workload.profile()))
         },
-    },
-    // Staging refuses only a node that replaces itself.
-    KnownFailure {
-        name: "replace-accepts-any-pair",
-        symptoms: &["without a warning, although the new node has slots"],
-        has_cause: |_, _| true,
     },
     // A name is taken for a date.
     KnownFailure {

@@ -7,7 +7,7 @@ use crate::sim::combined::{
     ledger::Semantics,
     site::{CheckResult, Site, eventually, poll_until_ok},
     swarm::{
-        DataKind, Evidence, Knob,
+        DataKind, Knob,
         actions::Cost,
         operator::{Operator, elements},
         oracles::Oracle,
@@ -23,8 +23,6 @@ use std::{cell::Cell, sync::Arc, time::Duration};
 const LINK: &str = "peer";
 /// The number of the second cluster's only node.
 const PEER_NODE: u32 = 100;
-/// How long rows may still arrive after a pause has been confirmed.
-const PAUSE_TAKES: Duration = Duration::from_secs(3);
 /// A link compares the clusters every few seconds, and retries a failed round within a minute.
 const CATCH_UP_MAX: Duration = Duration::from_secs(90);
 /// The rate limits at which the few rows of a run take as long as a large disk's.
@@ -43,17 +41,15 @@ pub(crate) struct Peer {
 pub(crate) async fn pause(operator: &Operator<'_>, step: &Step) -> CheckResult<bool> {
     let peer = operator.peer()?;
     let resumptions = peer.resumptions.get();
-    let was_copying = peer.status().await.is_some_and(|link| link["state"] != "equal");
     if operator.post_to_peer("/v1/links/pause", json!({ "name": LINK })).await?.done().is_none() {
         return Ok(false);
     }
 
-    operator.control.sleep(PAUSE_TAKES).await;
     let before = peer.site.row_digests(PEER_NODE).await?;
     operator.control.sleep(step.lasts).await;
     let after = peer.site.row_digests(PEER_NODE).await?;
     if resumptions == peer.resumptions.get() && resumptions.is_multiple_of(2) {
-        operator.check_pause(&before, &after, was_copying)?;
+        operator.check_pause(&before, &after)?;
     }
 
     peer.resuming(operator.post_to_peer("/v1/links/resume", json!({ "name": LINK }))).await?;
@@ -139,23 +135,13 @@ impl Operator<'_> {
         }
 
         let now = self.now();
-        let caught_up = async || {
-            let look = async || match self.link_horizon().await {
-                Some(horizon) if horizon >= now => Ok(()),
-                _ => Err(format!("the link does not catch up: {:?}", peer.status().await)),
-            };
-            poll_until_ok(self.control, Duration::from_secs(1), CATCH_UP_MAX, look).await
+        let look = async || match self.link_horizon().await {
+            Some(horizon) if horizon >= now => Ok(()),
+            _ => Err(format!("the link does not catch up: {:?}", peer.status().await)),
         };
 
         self.limit_link(None).await?;
-        if let Err(violation) = caught_up().await {
-            // A restart shows whether the node has only kept to its former settings.
-            peer.site.cluster.restart(PEER_NODE);
-            let had_limit = self.plan.has_action("link-limit") || self.plan.knobs.is_on(Knob::LinkRate);
-            let cause =
-                if had_limit && caught_up().await.is_ok() { "until a restart lifts its limit, " } else { "" };
-            self.site.excuse_if_known(format!("{cause}{violation}"), Evidence::default())?;
-        }
+        poll_until_ok(self.control, Duration::from_secs(1), CATCH_UP_MAX, look).await?;
         self.check_linked_keys(0..KEYS, now).await
     }
 
@@ -192,17 +178,12 @@ impl Operator<'_> {
         Ok(())
     }
 
-    fn check_pause(&self, before: &RowDigests, after: &RowDigests, was_copying: bool) -> CheckResult {
+    fn check_pause(&self, before: &RowDigests, after: &RowDigests) -> CheckResult {
         self.judged(Oracle::LinkPause);
         let Some((row, _)) = after.iter().find(|(row, digest)| before.get(row) != Some(digest)) else {
             return Ok(());
         };
-        // A fault makes a round last as long as a copy does.
-        let state = if was_copying || !self.plan.contract().is_faultless { "busy" } else { "idle" };
-        self.site.excuse_if_known(
-            format!("{row:?} arrives over a paused link that was {state}"),
-            Evidence::default(),
-        )
+        Err(format!("{row:?} arrives over a paused link"))
     }
 
     async fn limit_link(&self, bytes_per_s: Option<u64>) -> CheckResult<bool> {
