@@ -19,7 +19,7 @@ mod sweep;
 mod tally;
 mod theme;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use plan::Plan;
 use replay::{Replay, trace_line};
@@ -41,22 +41,22 @@ pub(crate) struct Options {
     #[arg(long, conflicts_with = "runs")]
     seed: Option<u64>,
     /// Write every event of that seed to a file
-    #[arg(long, requires = "seed")]
+    #[arg(long, requires = "seed", conflicts_with = "runs")]
     log: Option<PathBuf>,
     /// Play the schedule in this file instead of the one that the seed draws
-    #[arg(long, requires = "seed")]
+    #[arg(long, requires = "seed", conflicts_with_all = ["runs", "actions", "data"])]
     schedule: Option<PathBuf>,
     /// Leave out parts of the schedule for as long as the seed fails in the same way
-    #[arg(long, requires = "seed")]
+    #[arg(long, requires = "seed", conflicts_with = "runs")]
     shrink: bool,
     /// Print every operation of the clients
-    #[arg(long, requires = "seed")]
+    #[arg(long, requires = "seed", conflicts_with = "runs")]
     operations: bool,
     /// How many seeds to run
     #[arg(long)]
     runs: Option<u64>,
     /// Run the last seed in a second process too, and fail unless both traces are the same
-    #[arg(long, requires = "runs", conflicts_with = "seconds")]
+    #[arg(long, requires = "runs", conflicts_with_all = ["seconds", "seed"])]
     replay: bool,
     /// The first seed
     #[arg(long, default_value_t = 0)]
@@ -101,8 +101,8 @@ pub(crate) struct Options {
     /// Replaced by `cargo xtask mutants`
     #[arg(long, hide = true)]
     mutants: bool,
-    /// Write the faults of each failed seed to a file in this folder, for `--schedule`
-    #[arg(long, value_name = "DIR", conflicts_with = "seed")]
+    /// Write the schedule of each failed seed to a file in this folder, for `--schedule`
+    #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
 }
 
@@ -137,6 +137,7 @@ impl Options {
     fn flags(&self) -> Vec<String> {
         let mut flags = Vec::from_iter(self.kind().map(|kind| format!("--{kind}")));
         flags.extend(self.selection.flags());
+        flags.extend(self.schedule.iter().map(|path| format!("--schedule={}", path.display())));
         flags
     }
 }
@@ -164,6 +165,9 @@ fn one(options: &Options, seed: u64) -> anyhow::Result<()> {
     if let Some(path) = &options.schedule {
         let text = fs::read_to_string(path).with_context(|| format!("can't read {}", path.display()))?;
         plan = plan.with_schedule(&text)?;
+
+        let log = options.log.as_deref().and_then(|log| log.canonicalize().ok());
+        ensure!(log != Some(path.canonicalize()?), "the log would overwrite the schedule {}", path.display());
     }
     let writer = options.log.as_deref().map(log::to_file).transpose()?;
     println!("{plan}\n{}", plan.schedule_text());
@@ -180,8 +184,8 @@ fn one(options: &Options, seed: u64) -> anyhow::Result<()> {
         println!("{}", timed.report.course.register_outcomes);
     }
     if options.combined {
-        println!("{}", timed.report.course.judged);
-        println!("{}", timed.report.course.time_counts);
+        print_table(&timed.report.course.judged);
+        print_table(&timed.report.course.time_counts);
         println!("{}", timed.report.course.attempts);
         let mut reach = combined::SweepReach::default();
         reach.add(seed, &timed.report.course.reach);
@@ -193,9 +197,14 @@ fn one(options: &Options, seed: u64) -> anyhow::Result<()> {
     if timed.report.violations.is_empty() {
         return Ok(());
     }
-    explain(&plan, &timed.report, options);
+    println!();
+    explain(&plan, &timed.report, options)?;
     if options.shrink {
-        let (plan, report) = shrink::shrink(plan, timed.report);
+        println!("\nshrinking: each attempt is a whole run");
+        let (plan, report) = shrink::shrink(plan, timed.report, |plan| {
+            println!("  it still fails with {} lines", plan.schedule_text().lines().count());
+            options.keep.as_ref().map_or(Ok(()), |folder| keep(plan, options.kind(), folder).map(drop))
+        })?;
         println!("\nit still fails with only this schedule:\n{}", plan.schedule_text());
         report.violations.iter().take(8).for_each(|violation| println!("  {violation}"));
     }
@@ -224,8 +233,8 @@ fn many(options: &Options) -> anyhow::Result<()> {
         println!("{}", swept.register_outcomes);
     }
     if options.combined {
-        println!("{}", swept.judged);
-        println!("{}", swept.time_counts);
+        print_table(&swept.judged);
+        print_table(&swept.time_counts);
         println!("{}", swept.attempts);
         println!("{}", swept.reach);
         swept.reach.gaps().filter(|_| options.reach).for_each(|gap| println!("{gap}"));
@@ -236,10 +245,8 @@ fn many(options: &Options) -> anyhow::Result<()> {
         println!("{}", swept.met);
     }
     for (plan, report) in &swept.failed {
-        explain(plan, report, options);
-        if let Some(folder) = &options.keep {
-            println!("  its schedule is in {}", keep(plan, options.kind(), folder)?.display());
-        }
+        println!("\n{plan}\n{}", plan.schedule_text());
+        explain(plan, report, options)?;
         let again = run::run(plan, None);
         if again.trace_hash != report.trace_hash {
             println!("  and it took another course the second time: the simulation is not deterministic");
@@ -256,6 +263,14 @@ fn many(options: &Options) -> anyhow::Result<()> {
     replayed
 }
 
+/// Prints a table, unless it has only its header.
+fn print_table(table: &impl ToString) {
+    let text = table.to_string();
+    if text.contains('\n') {
+        println!("{text}");
+    }
+}
+
 /// Writes a plan's faults to `KIND-SEED.txt` in `folder`, and returns the file's path.
 fn keep(plan: &Plan, kind: Option<&str>, folder: &Path) -> anyhow::Result<PathBuf> {
     let path = folder.join(format!("{}-{}.txt", kind.unwrap_or("single"), plan.seed));
@@ -264,8 +279,7 @@ fn keep(plan: &Plan, kind: Option<&str>, folder: &Path) -> anyhow::Result<PathBu
     Ok(path)
 }
 
-fn explain(plan: &Plan, report: &Report, options: &Options) {
-    println!("\n{plan}\n{}", plan.schedule_text());
+fn explain(plan: &Plan, report: &Report, options: &Options) -> anyhow::Result<()> {
     let first: Vec<_> = report.violations.iter().take(8).collect();
     first.iter().for_each(|violation| println!("  {violation}"));
     if report.violations.len() > first.len() {
@@ -274,6 +288,12 @@ fn explain(plan: &Plan, report: &Report, options: &Options) {
     println!("  {}", trace_line(&report.trace_hash));
     let flags = options.flags().iter().fold(String::new(), |text, flag| text + " " + flag);
     println!("  again: cargo xtask sim{flags} --seed {} --log FILE", plan.seed);
+
+    if let Some(folder) = &options.keep {
+        let path = keep(plan, options.kind(), folder)?;
+        println!("  its schedule is in {}", path.display());
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -6,7 +6,13 @@ use super::{
 };
 
 /// Leaves out one part after another, for as long as the plan fails in the same way. Returns the last plan that did.
-pub(super) fn shrink(mut plan: Plan, mut report: Report) -> (Plan, Report) {
+///
+/// Each such plan goes to `on_step`, so that an interrupted search is of use too.
+pub(super) fn shrink(
+    mut plan: Plan,
+    mut report: Report,
+    on_step: impl Fn(&Plan) -> anyhow::Result<()>,
+) -> anyhow::Result<(Plan, Report)> {
     let wanted = report.violations.first().map(signature);
     // A part that was needed may become needless once others are gone, so the search goes round.
     let mut index = 0;
@@ -14,7 +20,7 @@ pub(super) fn shrink(mut plan: Plan, mut report: Report) -> (Plan, Report) {
     loop {
         let mut simpler = plan.simpler();
         if misses >= simpler.len() {
-            return (plan, report);
+            return Ok((plan, report));
         }
 
         index %= simpler.len();
@@ -22,6 +28,7 @@ pub(super) fn shrink(mut plan: Plan, mut report: Report) -> (Plan, Report) {
         let outcome = run(&candidate, None);
         if outcome.violations.iter().any(|violation| Some(signature(violation)) == wanted) {
             (plan, report, misses) = (candidate, outcome, 0);
+            on_step(&plan)?;
         } else {
             index += 1;
             misses += 1;

@@ -23,8 +23,14 @@ pub(super) const SCRIPT_KNOBS: [Knob; 4] = [Knob::Nodes, Knob::Partitions, Knob:
 
 /// A plan is outside the fault model, or lacks what its actions need.
 #[derive(Debug, thiserror::Error)]
-#[error("the plan breaks a rule: {0}")]
-pub(super) struct BudgetError(&'static str);
+pub(super) enum BudgetError {
+    #[error("`{name}` needs one of the data:{}", needs.iter().fold(String::new(), |text, it| format!("{text} {it}")))]
+    LacksData { name: String, needs: &'static [DataKind] },
+    #[error("node {node} is no initial member: they have the numbers from 0 to {last}")]
+    UnknownNode { node: u32, last: u32 },
+    #[error("the plan breaks a rule: {0}")]
+    Rule(&'static str),
+}
 
 impl Cost {
     pub(super) fn suits_scripts(self) -> bool {
@@ -34,11 +40,31 @@ impl Cost {
 
 impl SwarmPlan {
     pub(super) fn check_budget(&self) -> Result<(), BudgetError> {
+        self.check_data()?;
+        self.check_nodes()?;
+
         let mut rules = self.rules();
         if self.steps.iter().any(|step| step.action.is_script()) {
             rules.extend(self.rules_of_scripts());
         }
-        rules.into_iter().try_for_each(|(is_kept, rule)| is_kept.then_some(()).ok_or(BudgetError(rule)))
+        rules.into_iter().try_for_each(|(is_kept, rule)| is_kept.then_some(()).ok_or(BudgetError::Rule(rule)))
+    }
+
+    fn check_data(&self) -> Result<(), BudgetError> {
+        let of_steps = self.steps.iter().map(|step| (step.action.name.to_owned(), step.action.needs));
+        let of_data = self.data.iter().map(|data| (data.to_string(), data.needs()));
+        let is_met = |needs: &[DataKind]| needs.is_empty() || needs.iter().any(|it| self.data.contains(it));
+
+        let unmet = of_steps.chain(of_data).find(|(_, needs)| !is_met(needs));
+        unmet.map_or(Ok(()), |(name, needs)| Err(BudgetError::LacksData { name, needs }))
+    }
+
+    fn check_nodes(&self) -> Result<(), BudgetError> {
+        let last = self.knobs.get(Knob::Nodes) - 1;
+        let of_faults = self.faults.0.iter().flat_map(|fault| nodes_of(&fault.kind));
+
+        let unknown = of_faults.chain(self.steps.iter().map(|step| step.node)).find(|node| *node > last);
+        unknown.map_or(Ok(()), |node| Err(BudgetError::UnknownNode { node, last }))
     }
 
     /// Returns what the clients ask for while the faults and commands overlap, and what they may expect.
@@ -62,13 +88,6 @@ impl SwarmPlan {
     }
 
     fn rules(&self) -> Vec<(bool, &'static str)> {
-        let has_one_of =
-            |needs: &[DataKind]| needs.is_empty() || needs.iter().any(|it| self.data.contains(it));
-        let has_needed_data = self.steps.iter().all(|step| has_one_of(step.action.needs))
-            && self.data.iter().all(|data| has_one_of(data.needs()));
-        let named = self.faults.0.iter().flat_map(|fault| nodes_of(&fault.kind));
-        let mut named = named.chain(self.steps.iter().map(|step| step.node));
-
         let leavers = self.nodes_with(Cost::Member);
         let dead = self.nodes_with(Cost::MemberAndStore);
         let damaged = self.nodes_with(Cost::Store);
@@ -84,11 +103,7 @@ impl SwarmPlan {
         });
 
         vec![
-            (
-                !self.data.is_empty() && has_needed_data,
-                "each action and kind of data has the data that it needs",
-            ),
-            (named.all(|node| node < self.knobs.get(Knob::Nodes)), "actions name only initial members"),
+            (!self.data.is_empty(), "a `data` line names at least one kind"),
             (self.faults.0.iter().all(|it| Action::of_fault(&it.kind).is_some()), "each fault is an action"),
             // Registers need a majority of their three replicas.
             (dead.len() + damaged.len() <= 1, "at most one store is lost"),

@@ -1,8 +1,13 @@
 //! The sizes, limits and timers that a seed draws. Small values let few requests reach a limit, and keep waits short.
 
+use anyhow::Context as _;
 use clap::ValueEnum;
 use rondel_core::env::Rng;
-use std::{collections::BTreeMap, fmt, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    time::Duration,
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Knob {
@@ -73,6 +78,13 @@ impl Knob {
             Self::Thinning => &[0, 0, 1],
             Self::TypeRule => &[0, 1, 2],
         }
+    }
+
+    /// Parses a value that a seed could have drawn. The checkers are written for those alone.
+    pub(super) fn parse_value(self, text: &str) -> anyhow::Result<u32> {
+        let values = BTreeSet::from_iter(self.values().iter().copied());
+        let value = text.parse().ok().filter(|value| values.contains(value));
+        value.with_context(|| format!("the knob `{self}` takes one of {values:?}"))
     }
 }
 

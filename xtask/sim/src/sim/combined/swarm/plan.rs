@@ -18,13 +18,16 @@ use crate::sim::{
     combined::Episode,
     operator::{Change, Kind},
 };
-use anyhow::{Context as _, anyhow, bail};
-use clap::ValueEnum as _;
+use anyhow::{Context as _, bail, ensure};
+use clap::ValueEnum;
 use rondel_core::{
     ring::Bits,
     testing::{Shape, nemesis::Schedule},
 };
 use std::{collections::BTreeSet, fmt, str::FromStr, time::Duration};
+
+/// The clients work until the last action ends, so this bounds the cost of a schedule.
+const END_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct SwarmPlan {
@@ -122,11 +125,12 @@ impl SwarmPlan {
         match line.split_whitespace().collect::<Vec<_>>()[..] {
             ["data", ref kinds @ ..] => {
                 for kind in kinds {
-                    self.data.insert(DataKind::from_str(kind, false).map_err(|error| anyhow!(error))?);
+                    self.data.insert(parse_name(kind)?);
                 }
             }
             ["knob", knob, value] => {
-                self.knobs.set(Knob::from_str(knob, false).map_err(|error| anyhow!(error))?, value.parse()?);
+                let knob: Knob = parse_name(knob)?;
+                self.knobs.set(knob, knob.parse_value(value)?);
             }
             [at, lasts, name, ref arguments @ ..] => match (Action::named(name)?, arguments) {
                 (Action { kind: ActionKind::Fault, .. }, _) => self.faults.0.push(line.parse()?),
@@ -141,8 +145,18 @@ impl SwarmPlan {
             },
             _ => bail!("expected `data`, `knob`, or `<at ms> +<lasts ms> <action> <numbers>`"),
         }
+
+        let ends_in_time = self.actions().all(|(_, at, lasts)| at.saturating_add(lasts) <= END_MAX);
+        ensure!(ends_in_time, "an action must end within {} ms", END_MAX.as_millis());
         Ok(())
     }
+}
+
+fn parse_name<T: ValueEnum + fmt::Display>(name: &str) -> anyhow::Result<T> {
+    T::from_str(name, true).ok().with_context(|| {
+        let names = Vec::from_iter(T::value_variants().iter().map(T::to_string));
+        format!("`{name}` is not one of: {}", names.join(" "))
+    })
 }
 
 impl fmt::Display for SwarmPlan {
@@ -162,10 +176,11 @@ impl fmt::Display for SwarmPlan {
 impl FromStr for SwarmPlan {
     type Err = anyhow::Error;
 
-    /// Ignores empty lines and lines that begin with `#`.
+    /// Ignores empty lines, and the rest of a line from `#` on.
     fn from_str(text: &str) -> anyhow::Result<Self> {
         let mut plan = Self::default();
-        for line in text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let lines = text.lines().map(|line| line.split_once('#').map_or(line, |(before, _)| before).trim());
+        for line in lines.filter(|line| !line.is_empty()) {
             plan.add_line(line).with_context(|| format!("can't read the line `{line}`"))?;
         }
         plan.check_budget()?;
@@ -182,6 +197,23 @@ mod tests {
         for seed in 0..200 {
             let plan = SwarmPlan::draw(seed, &Selection::default()).unwrap();
             assert_eq!(plan.to_string().parse::<SwarmPlan>().unwrap(), plan, "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_refused_schedule_says_what_to_change() {
+        let parse = |lines: &str| format!("data objects # a comment\n{lines}").parse::<SwarmPlan>();
+        assert!(parse("0 +1 kill 2 # another").is_ok());
+
+        for (lines, advice) in [
+            ("knob nodes 0", "takes one of {3, 4, 5}"),
+            ("knob node 4", "not one of: nodes partitions"),
+            ("0 +99999999999 kill 1", "must end within"),
+            ("0 +1 kill 3", "from 0 to 2"),
+            ("0 +1 link-pause 0 0", "`link-pause` needs one of the data: links"),
+        ] {
+            let refusal = format!("{:#}", parse(lines).unwrap_err());
+            assert!(refusal.contains(advice), "{refusal}");
         }
     }
 
