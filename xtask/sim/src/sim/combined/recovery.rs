@@ -7,6 +7,7 @@ use super::{
     site::{CheckResult, Site, failed, within},
 };
 use futures_util::future::try_join_all;
+use rondel_core::transport::Route;
 use rondel_dt::Key;
 use std::time::Duration;
 
@@ -34,11 +35,36 @@ impl Site {
         let nodes = self.cluster.nodes();
         control.sleep(RECOVERY).await;
 
+        // A tunnel ends only once the direct path has worked for half a minute. The new connection then searches for
+        // its MTU, and the searches of one node's peers can fill most samples.
+        let mut tunnels = self.tunnels();
+        while let Err(violation) = self.check_idle_traffic(&nodes).await {
+            let tunnels_left = self.tunnels();
+            if tunnels_left >= tunnels {
+                return Err(violation);
+            }
+            tunnels = tunnels_left;
+        }
+
+        let probes = nodes.iter().map(async |number| {
+            let node = self.running(*number).ok_or_else(|| format!("node {number} does not run"))?;
+            let outcome = within(control, REQUEST_MAX, write_and_read(&node)).await;
+            outcome.unwrap_or_else(|| Err(format!("a write and a read take over {REQUEST_MAX:?}"))).map_err(
+                |error| {
+                    format!("the cluster has not recovered after {RECOVERY:?}: on node {number}, {error}")
+                },
+            )
+        });
+        try_join_all(probes).await.map(drop)
+    }
+
+    async fn check_idle_traffic(&self, nodes: &[u32]) -> CheckResult {
+        let control = &self.run.control;
         let mut has_handoff = self.has_handoff();
-        let mut samples = vec![self.traffic(&nodes)];
+        let mut samples = vec![self.traffic(nodes)];
         for _ in 0..SAMPLES {
             control.sleep(Duration::from_secs(1)).await;
-            samples.push(self.traffic(&nodes));
+            samples.push(self.traffic(nodes));
             has_handoff |= self.has_handoff();
         }
 
@@ -58,17 +84,14 @@ impl Site {
                 ));
             }
         }
+        Ok(())
+    }
 
-        let probes = nodes.iter().map(async |number| {
-            let node = self.running(*number).ok_or_else(|| format!("node {number} does not run"))?;
-            let outcome = within(control, REQUEST_MAX, write_and_read(&node)).await;
-            outcome.unwrap_or_else(|| Err(format!("a write and a read take over {REQUEST_MAX:?}"))).map_err(
-                |error| {
-                    format!("the cluster has not recovered after {RECOVERY:?}: on node {number}, {error}")
-                },
-            )
-        });
-        try_join_all(probes).await.map(drop)
+    /// Counts the connections for requests that a member relays.
+    fn tunnels(&self) -> usize {
+        let running = self.cluster.nodes().into_iter().filter_map(|node| self.cluster.running(node));
+        let paths = running.flat_map(|node| node.operator().network().requests);
+        paths.filter(|path| matches!(path.route, Some(Route::Relayed(_)))).count()
     }
 
     fn traffic(&self, nodes: &[u32]) -> Vec<Traffic> {
