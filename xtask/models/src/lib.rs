@@ -1,4 +1,4 @@
-//! Models of registers, transactions, entities, indexes and vnodes (see their pages in docs/internals), checked exhaustively with `stateright`.
+//! Models of registers, transactions, entities, indexes, vnodes and replica moves (see their pages in docs/internals), checked exhaustively with `stateright`.
 //!
 //! Registers are linearizable, so each access is one step. No step has to happen, which covers pauses and crashes.
 //! Each model has a `Rule` enum, and the checker must find a failure without any one of the rules.
@@ -12,6 +12,7 @@ mod generations;
 mod outboxes;
 mod pointers;
 mod queues;
+mod replica_moves;
 mod sends;
 mod snapshots;
 mod vnode_moves;
