@@ -24,7 +24,7 @@ pub struct Put {
     pub object_bytes_max: u64,
 }
 
-/// The precondition of a put. It is checked by a quorum read, and again by the coordinator atomically with the write.
+/// The precondition of a put. It is checked by a quorum read. The coordinator refuses only for a write that the read lacks.
 /// Two coordinators may still accept concurrent writes, which then become siblings.
 #[wire]
 #[derive(Copy, PartialEq, Eq, Default)]

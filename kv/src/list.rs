@@ -154,6 +154,12 @@ impl Listing {
                     return Ok(Some(self.names.of_rows(page?.into_iter().map(|(row, _)| row), from, seen)));
                 }
                 Source::Index(query) => match self.client.page(query).await {
+                    // Neither waiting nor a scan would help, and a scan would fail only after its first names.
+                    Err(error @ RequestError::Uncovered { .. })
+                        if !self.is_consistent && self.client.service.has_lost_sole_replicas(self.n_val) =>
+                    {
+                        return Err(error.into());
+                    }
                     Ok(page) => {
                         self.index_until = self.client.env.now() + INDEX_PATIENCE;
                         let terms = page.entries.iter().map(|entry| &entry.term);

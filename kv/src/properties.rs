@@ -143,7 +143,7 @@ impl Client {
     /// [`GetError`]; nothing was changed.
     pub async fn remove_surplus(&self, bucket: &Bucket, key: &[u8]) -> Result<bool, GetError> {
         let located = self.buckets.locate(bucket, key)?;
-        Ok(self.service.reduce_replicas(located.row, located.props.n_val).await?)
+        Ok(self.service.reduce_replicas(located.row, located.props.stored_n_val()).await?)
     }
 
     /// As [`Buckets::note_no_surplus`].

@@ -11,7 +11,7 @@ use crate::{
     error::{GetError, PutError},
     get::{Fetched, GetOptions},
     index,
-    object::nameless,
+    object::{Object, nameless},
     touch::keeping_expiry,
 };
 use bytes::Bytes;
@@ -104,7 +104,7 @@ impl Client {
         bucket: &Bucket,
         key: Option<&[u8]>,
         mut content: Content,
-        asked: PutOptions,
+        mut asked: PutOptions,
     ) -> Result<Stored, PutError> {
         let key = key.map_or_else(|| self.make_key(), Bytes::copy_from_slice);
         let Located { row, props, .. } = self.buckets.locate(bucket, &key)?;
@@ -140,7 +140,11 @@ impl Client {
             timeout = Some(self.left(deadline));
         }
         if asked.condition != Condition::Always {
-            Box::pin(self.try_condition(bucket, &key, &asked, request_id)).await?;
+            // The coordinator may still hold a value whose deletion the quorum has shown. The context tells it so.
+            if let Some(deleted) = Box::pin(self.try_condition(bucket, &key, &asked, request_id)).await? {
+                asked.context.vector.merge(&deleted.vector);
+                asked.context.seen = asked.context.seen.max(deleted.seen);
+            }
             timeout = Some(self.left(deadline));
         }
 
@@ -161,7 +165,8 @@ impl Client {
             siblings_max: self.config.limits.siblings_max,
             object_bytes_max,
         };
-        let reply = self.service.update(row, put).options(options).bulk(self.has_bulk_puts).await;
+        let request = self.service.update(row, put).options(options).bulk(self.has_bulk_puts);
+        let reply = if props.is_moving() { request.by_first_owner() } else { request }.await;
         let is_stored =
             matches!(reply, Ok(PutReply::Done | PutReply::Object(_)) | Err(RequestError::Repeated));
         if let Some(post_commit) = post_commit.filter(|_| is_stored) {
@@ -247,19 +252,20 @@ impl Client {
         }
     }
 
-    /// Checks the precondition with a quorum read. The coordinator checks it again, but its replica may be stale.
+    /// Checks the precondition with a quorum read, and returns the context of a key that must be absent and is deleted. The
+    /// coordinator checks only for writes that this read has not seen.
     async fn try_condition(
         &self,
         bucket: &Bucket,
         key: &[u8],
         asked: &PutOptions,
         request_id: RequestId,
-    ) -> Result<(), PutError> {
+    ) -> Result<Option<Context>, PutError> {
         let get =
             GetOptions { head: true, timeout: asked.timeout, strict: asked.strict, ..GetOptions::default() };
         let read = self.read(bucket, key, &get).await.map_err(read_failed)?;
         if read.has_request(request_id) {
-            return Ok(());
+            return Ok(None);
         }
         let live = read.fetched(true).filter(|fetched| !fetched.is_deleted());
         match (asked.condition, live) {
@@ -268,7 +274,8 @@ impl Client {
             (Condition::Unchanged, Some(fetched)) if !asked.context.covers(&fetched.context) => {
                 Err(PutError::Modified)
             }
-            _ => Ok(()),
+            (Condition::Absent, None) => Ok(read.object().map(Object::context)),
+            _ => Ok(None),
         }
     }
 

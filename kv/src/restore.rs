@@ -127,7 +127,7 @@ impl Client {
             let object = Msg::<Object>::from_bytes(object.clone()).ok()?;
             let has_value = !self.values_of(&object, Some(&props)).is_empty();
             let outcome = if has_value { Restored::Done } else { Restored::Nothing };
-            Some(((index, outcome), (row, props.n_val, object)))
+            Some(((index, outcome), (row, props.stored_n_val(), object)))
         };
         let (outcomes, items): (Vec<_>, Vec<_>) = rows.iter().enumerate().filter_map(loadable).unzip();
         let mut restored = vec![None; rows.len()];

@@ -111,12 +111,9 @@ impl Client {
         }
 
         let touch = Touch { read, expires_at_ms, allow_mult: props.keeps_siblings() };
-        match self
-            .service
-            .update(row, touch)
-            .options(Options { retry_elsewhere: true, ..writes.of_core(&props)? })
-            .await
-        {
+        let options = Options { retry_elsewhere: true, ..writes.of_core(&props)? };
+        let request = self.service.update(row, touch).options(options);
+        match if props.is_moving() { request.by_first_owner() } else { request }.await {
             Err(RequestError::Repeated) => Ok(true),
             reply => Ok(reply?),
         }

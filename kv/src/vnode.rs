@@ -174,9 +174,12 @@ fn bounded(seen: Hlc, unix_ms: u64) -> Hlc {
 }
 
 fn check_condition(put: &ArchivedPut, held: Option<&Msg<Object>>, now_ms: u64) -> Result<(), PutRefusal> {
-    let is_live = |held| !ObjectView::of(held).reads_as_deleted(now_ms, put.allow_mult);
+    let has_unseen_value = |held| {
+        let siblings = ObjectView::of(held).siblings(now_ms, put.allow_mult);
+        siblings.iter().any(|sibling| !sibling.is_deleted() && !put.context.covers(sibling.dot))
+    };
     match Condition::decode(&put.condition) {
-        Condition::Absent if held.is_some_and(is_live) => Err(PutRefusal::MatchFound),
+        Condition::Absent if held.is_some_and(has_unseen_value) => Err(PutRefusal::MatchFound),
         // This replica may lag behind the quorum read, but must hold no write that the context lacks.
         Condition::Unchanged
             if held.is_some_and(|held| !fence::covers_writes(&put.context, &held.vector)) =>

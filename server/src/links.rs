@@ -13,9 +13,8 @@ use futures_util::future::BoxFuture;
 use provenance::Provenance;
 use rondel_access::Access;
 use rondel_buckets::{
-    Bucket, DEFAULT_TYPE, Props, Repl, SERVICE, data_type_of, escaped, is_active, is_consistent,
-    is_default_type, marks_removal, parts, placement_of_set, placement_word, type_of_set, unescaped,
-    without_hook_owners,
+    DEFAULT_TYPE, Props, Repl, SERVICE, data_type_of, escaped, is_active, is_consistent, is_default_type,
+    marks_removal, parts, placement_of_set, placement_word, type_of_set, unescaped, without_hook_owners,
 };
 use rondel_core::{
     Cluster,
@@ -101,9 +100,7 @@ impl CarriesBuckets {
     }
 
     fn props(&self, key: &[u8]) -> Option<Arc<Props>> {
-        let [kind, name, _] = parts(key)?;
-        let bucket = Bucket::typed(kind.to_vec(), name.to_vec()).ok()?;
-        self.client.buckets().props(&bucket).ok()
+        self.client.buckets().props_of_row(key)
     }
 }
 
@@ -281,7 +278,7 @@ impl Carries for CarriesBuckets {
     }
 
     fn slots(&self, _service: &str, key: &[u8]) -> Option<u8> {
-        Some(self.props(key)?.n_val)
+        Some(self.props(key)?.stored_n_val())
     }
 
     fn has(&self, part: &str, _service: &str, key: &[u8]) -> bool {

@@ -1,6 +1,6 @@
 //! `rondel repair`: shows and triggers anti-entropy, manages quarantined items, and salvages removed nodes.
 
-use super::{cluster, s3::post_long};
+use super::{cluster, s3::post_long, times};
 use crate::{
     failure::{Kind, failure, failure_of},
     irreversible,
@@ -17,6 +17,9 @@ use std::{
 
 /// Polling interval while waiting for anti-entropy.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// A healthy cluster needs about this long for a comparison. After that, the command says what it waits for.
+const QUIET_FOR: Duration = Duration::from_secs(10);
 
 /// What to do about the replicas.
 #[derive(Subcommand, Debug)]
@@ -58,6 +61,9 @@ pub(crate) struct Start {
     /// Do not wait for the result
     #[arg(long)]
     no_wait: bool,
+    /// Give up waiting after this time, such as 90s or 10m
+    #[arg(long, value_name = "TIME", value_parser = times::seconds, conflicts_with = "no_wait")]
+    timeout: Option<u64>,
     #[command(flatten)]
     hosts: AdminHosts,
 }
@@ -162,16 +168,35 @@ async fn now(start: &Start, output: Output) -> anyhow::Result<()> {
     let (began, partition) = (rt::now(), start.partition);
     let mut repairs: Repairs =
         cluster::change(&start.hosts, "/v1/repair/now", &RepairScope { partition }).await?;
-    let mut told = false;
+    let mut told = String::new();
     while !start.no_wait && !repairs.are_equal_within(millis_since(began), partition) {
-        if !told && !repairs.silent.is_empty() {
-            output.note(format!("waiting for {}, which must be up", repairs.silent.join(", ")));
-            told = true;
+        let awaited = awaited(&repairs, millis_since(began), partition);
+        let waited = rt::now() - began;
+        if start.timeout.is_some_and(|seconds| waited.as_secs() >= seconds) {
+            let what = format!("the repair is still waiting for {awaited}");
+            return Err(failure_of(
+                Kind::Unavailable,
+                what,
+                "it goes on in the background: see `rondel repair status`",
+            ));
         }
+        if awaited != told && (waited >= QUIET_FOR || !repairs.silent.is_empty()) {
+            output.note(format!("waiting for {awaited}"));
+            told = awaited;
+        }
+
         rt::sleep(LOOK_EVERY).await;
         repairs = cluster::get(&start.hosts, "/v1/repair").await?;
     }
     Ok(output.report(&repairs)?)
+}
+
+/// Names the members that hold up a repair.
+fn awaited(repairs: &Repairs, within_ms: u64, only: Option<u16>) -> String {
+    if !repairs.silent.is_empty() {
+        return format!("{}, which must be up", repairs.silent.join(", "));
+    }
+    format!("equal replicas on {}", repairs.unequal_members(within_ms, only).join(", "))
 }
 
 fn millis_since(began: Instant) -> u64 {

@@ -1,6 +1,6 @@
 //! `rondel transfers`: shows the progress of handoff between nodes, and sets its rate limit.
 
-use super::cluster;
+use super::{cluster, times};
 use crate::{
     failure::{Kind, failure_of},
     output::{Output, Report, message},
@@ -26,6 +26,9 @@ pub(crate) struct Options {
     /// Wait until all transfers are complete
     #[arg(long)]
     wait: bool,
+    /// Give up waiting after this time, such as 90s or 10m
+    #[arg(long, value_name = "TIME", value_parser = times::seconds, requires = "wait")]
+    timeout: Option<u64>,
     /// Limit inbound transfers of each node in --admin to this many MiB per second, until it restarts
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=100_000))]
     limit: Option<u64>,
@@ -59,10 +62,15 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
         let mut report_at = began;
         loop {
             let transfers: Transfers = cluster::get(&options.hosts, "/v1/transfers").await?;
-            if !options.wait || (transfers.running.is_empty() && transfers.waiting.is_empty()) {
+            if !options.wait || transfers.is_idle() {
                 return Ok(output.report(&transfers)?);
             }
             let now = rt::now();
+            if options.timeout.is_some_and(|seconds| (now - began).as_secs() >= seconds) {
+                output.report(&transfers)?;
+                let advice = "they go on in the background; `rondel doctor` says whether you must act";
+                return Err(failure_of(Kind::Unavailable, "the transfers are not complete yet", advice));
+            }
             if now >= report_at {
                 output.report(&transfers)?;
                 report_at = now + REPORT_EVERY;

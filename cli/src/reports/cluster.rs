@@ -155,7 +155,7 @@ impl Report for FinalizeReport {
 
 impl Report for Transfers {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        if self.running.is_empty() && self.waiting.is_empty() {
+        if self.is_idle() {
             writeln!(out, "nothing moves")?;
         }
         let mut table =
@@ -187,6 +187,15 @@ impl Report for Transfers {
                     counted(*arriving, "slot")
                 )?,
             }
+        }
+        if let Some(pending) = &self.n_val_changes {
+            pending.changes.iter().try_for_each(|change| writeln!(out, "{change}"))?;
+            writeln!(
+                out,
+                "{} for {}",
+                if pending.count == 1 { "this waits" } else { "these wait" },
+                pending.waits_for
+            )?;
         }
         self.silent.iter().try_for_each(|node| writeln!(out, "no progress reported by {node} yet"))
     }

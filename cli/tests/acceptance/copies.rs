@@ -23,7 +23,7 @@ fn a_bucket_may_ask_for_more_copies_than_there_are_nodes() {
 
 #[test]
 fn what_is_stored_gets_more_copies_when_n_val_is_raised() {
-    let dev = Dev::start(3);
+    let dev = Dev::with(3, &[SHORT_DEADLINES]);
     let of_type = |verb, n_val: &str| {
         let admin = dev.address("node2", "admin");
         let created: &[&str] = if verb == "create" { &["datatype=counter", "--activate"] } else { &[] };
@@ -41,6 +41,9 @@ fn what_is_stored_gets_more_copies_when_n_val_is_raised() {
     of_type("update", "n_val=3");
     set_n_val(&dev, "few", 3);
     assert!(keys("").all(|key| http.get(&key).status == 200), "nothing is missed meanwhile");
+    let admin = dev.address("node3", "admin");
+    let transfers = rondel(["transfers", "--admin", &admin]).ok();
+    assert!(transfers.contains("bucket type counters goes from 1 to 3 replicas"), "{transfers}");
     let are_made = || is_told(&dev, MADE, "few") && is_told(&dev, MADE, "counters");
     eventually("copies of all objects", || are_made().then_some(()));
     dev.steer("kill", "node1").ok();

@@ -1,6 +1,6 @@
 //! Quorum resolution: a request's R, W, PR, PW and DW, with defaults from the bucket's properties.
 
-use crate::props::{Props, SyncOnWrite};
+use crate::props::{Props, SyncOnWrite, n_val_move::rescaled};
 use rondel_core::request::{Need, Options, RequestError};
 use std::time::Duration;
 
@@ -53,22 +53,45 @@ impl Reads {
     /// # Errors
     /// [`RequestError::Unsatisfiable`]: `n_val` is 0 or exceeds the bucket's replication factor.
     pub fn of_core(&self, props: &Props) -> Result<Options, RequestError> {
-        Ok(Options {
-            n: Some(n_val(self.n_val, props)?),
+        let n = n_val(self.n_val, props)?;
+        let options = Options {
+            n: Some(n),
             need: self.r.unwrap_or(props.r),
             owners: self.pr.unwrap_or(props.pr),
             nodes: self.node_confirms.unwrap_or(props.node_confirms),
             basic_quorum: self.basic_quorum.unwrap_or(props.basic_quorum),
             notfound_ok: self.notfound_ok.unwrap_or(props.notfound_ok),
             ..options(props, self.timeout, self.strict)
+        };
+        if !props.is_moving() {
+            return Ok(options);
+        }
+
+        check_counts([options.need.of(n), options.owners.of(n), options.nodes], n)?;
+        let slots = self.slots(props);
+        Ok(Options {
+            n: Some(slots),
+            need: Need::Count(rescaled(options.need, n, slots)),
+            owners: Need::Count(rescaled(options.owners, n, slots)),
+            nodes: options.nodes.min(slots),
+            ..options
         })
+    }
+
+    /// Returns the number of slots to read. During a move, only the former ones are certain to have every write.
+    fn slots(&self, props: &Props) -> u8 {
+        match (self.n_val.filter(|asked| *asked < props.n_val), props.n_val_move()) {
+            (Some(asked), Some(moving)) => asked.min(moving.from),
+            (None, Some(moving)) => moving.from,
+            (asked, None) => asked.unwrap_or(props.n_val),
+        }
     }
 
     /// Returns core's request options for a second read after the first found nothing. After the bucket's `n_val` was
     /// raised, a key may still exist only in its first `least` slots. Returns `None` if no such key can exist.
     #[must_use]
     pub fn of_core_before(&self, props: &Props, least: u8) -> Option<Options> {
-        let is_raised = least < self.n_val.unwrap_or(props.n_val);
+        let is_raised = least < self.slots(props);
         is_raised.then(|| Options { n: Some(least), ..options(props, self.timeout, self.strict) })
     }
 }
@@ -86,22 +109,47 @@ impl Writes {
     /// [`RequestError::Unsatisfiable`]: `n_val` is 0 or exceeds the bucket's replication factor.
     pub fn of_core(&self, props: &Props) -> Result<Options, RequestError> {
         let of = n_val(self.n_val, props)?;
-        let count = |asked: Option<Need>, default: Need| asked.unwrap_or(default).of(of);
-        let w = count(self.w, props.w);
-        let dw = match (self.dw.map(|dw| dw.of(of)), props.sync_on_write) {
-            (None, SyncOnWrite::One) => 1,
-            (Some(dw), SyncOnWrite::One | SyncOnWrite::Backend) => dw.max(1),
-            (None, SyncOnWrite::All | SyncOnWrite::Backend) => props.dw.of(of).max(w).max(1),
-            (Some(dw), SyncOnWrite::All) => dw.max(w).max(1),
+        let counts = self.counts(props, |need| need.of(of));
+        let nodes = self.node_confirms.unwrap_or(props.node_confirms);
+
+        let (n, [w, dw, pw]) = match props.n_val_move() {
+            None => (props.n_val, counts),
+            Some(moving) => {
+                check_counts(counts.into_iter().chain([nodes]), props.n_val)?;
+                let named = |need: Need| if of == props.n_val { need } else { Need::Count(need.of(of)) };
+                let counts_for = |n| self.counts(props, |need| rescaled(named(need), props.n_val, n));
+                (moving.greatest(), [0, 1, 2].map(|kind| moving.joint(|n| counts_for(n)[kind])))
+            }
         };
         Ok(Options {
+            n: Some(n),
             need: Need::Count(w),
-            owners: Need::Count(count(self.pw, props.pw)),
+            owners: Need::Count(pw),
             durable: Some(Need::Count(dw)),
-            nodes: self.node_confirms.unwrap_or(props.node_confirms),
+            nodes,
             ..options(props, self.timeout, self.strict)
         })
     }
+
+    /// Returns W, DW and PW.
+    fn counts(&self, props: &Props, count: impl Fn(Need) -> u8) -> [u8; 3] {
+        let w = count(self.w.unwrap_or(props.w));
+        let dw = match (self.dw.map(&count), props.sync_on_write) {
+            (None, SyncOnWrite::One) => 1,
+            (Some(dw), SyncOnWrite::One | SyncOnWrite::Backend) => dw.max(1),
+            (None, SyncOnWrite::All | SyncOnWrite::Backend) => count(props.dw).max(w).max(1),
+            (Some(dw), SyncOnWrite::All) => dw.max(w).max(1),
+        };
+        [w, dw, count(self.pw.unwrap_or(props.pw))]
+    }
+}
+
+/// Refuses what core would refuse, were the counts not adapted to a move.
+fn check_counts(counts: impl IntoIterator<Item = u8>, n: u8) -> Result<(), RequestError> {
+    counts
+        .into_iter()
+        .find(|asked| *asked > n)
+        .map_or(Ok(()), |asked| Err(RequestError::Unsatisfiable { asked, n }))
 }
 
 /// The request options that reads and writes share.
@@ -166,6 +214,21 @@ mod tests {
         assert_eq!(counts(None, None, &all), both(2, 2));
         assert_eq!(counts(None, one, &all), both(2, 2), "no copy counts that is not on disk");
         assert_eq!(counts(one, three, &all), both(1, 3));
+    }
+
+    #[test]
+    fn during_a_move_writes_meet_both_quorums_and_reads_the_former() {
+        let requests = |from: u8, n_val: u8| {
+            let mut props = Props { n_val, ..Props::default() };
+            props.set_n_val_move(Some(crate::props::n_val_move::NValMove::starting_at(from).with(n_val)));
+            let options = [Reads::default().of_core(&props), Writes::default().of_core(&props)];
+            assert!(Reads { r: Some(Need::Count(n_val + 1)), ..Reads::default() }.of_core(&props).is_err());
+            options.map(Result::unwrap).map(|it| (it.need.of(it.n.unwrap()), it.n.unwrap()))
+        };
+        assert_eq!(requests(1, 3), [(1, 1), (3, 3)]);
+        assert_eq!(requests(3, 1), [(2, 3), (3, 3)]);
+        assert_eq!(requests(3, 5), [(2, 3), (4, 5)]);
+        assert_eq!(requests(5, 3), [(3, 5), (4, 5)]);
     }
 
     #[test]

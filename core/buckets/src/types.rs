@@ -7,6 +7,7 @@
 mod consistent;
 mod copies;
 mod hook_owners;
+mod moves;
 mod placement;
 mod removal;
 mod replicas;
@@ -23,14 +24,17 @@ use crate::{
     bucket::{Bucket, DEFAULT_TYPE, check_type},
     error::{NameError, PropsError},
     known::Known,
-    props::{CONSISTENT, InvalidProp, Phase, Props, PropsChange, check, placement::PLACEMENT},
+    props::{
+        CONSISTENT, InvalidProp, Phase, Props, PropsChange, check, n_val_move::NValMove, placement::PLACEMENT,
+    },
 };
 use bytes::Bytes;
 use copies::ReplicaCountRange;
+use moves::StoredMove;
 use rondel_core::{
     Cluster,
     consensus::PropertySet,
-    node::{NodeConfig, Origin, Properties, PropertySets},
+    node::{NodeConfig, Origin, Properties, PropertySets, ReplicaMove},
 };
 use serde_json::{Value, json};
 use std::{
@@ -98,6 +102,10 @@ struct CommittedProps {
     most_n_val: Option<u8>,
     /// All objects of the bucket have `least_n_val` replicas, regardless of its type's other buckets.
     is_copied: bool,
+    /// The copy has also raised the N in each row, which releases up to 0.1.6 did not.
+    are_rows_raised: bool,
+    /// The change of `n_val` that the replicas are following.
+    moving: Option<StoredMove>,
     /// When the bucket was reset, or the deletion of the type began, in Unix milliseconds.
     removed_ms: Option<u64>,
     change: PropsChange,
@@ -112,6 +120,8 @@ impl CommittedProps {
             least_n_val: n_val("least_n_val"),
             most_n_val: n_val("most_n_val"),
             is_copied: json["is_copied"].as_bool().unwrap_or(false),
+            are_rows_raised: json["are_rows_raised"].as_bool().unwrap_or(false),
+            moving: StoredMove::read(&json),
             removed_ms: json["removed_ms"].as_u64(),
             change: PropsChange::kept(&json["props"]).without(&[PLACEMENT]),
         };
@@ -119,11 +129,18 @@ impl CommittedProps {
     }
 
     fn write(&self, n_val: u8) -> PropertySet {
-        let Self { active, least_n_val, most_n_val, is_copied, removed_ms, change } = self;
+        let Self { active, least_n_val, most_n_val, is_copied, are_rows_raised, moving, removed_ms, change } =
+            self;
         let mut json =
             json!({ "active": active, "least_n_val": least_n_val, "props": change.stored().to_json() });
         if *is_copied {
             json["is_copied"] = true.into();
+        }
+        if *are_rows_raised {
+            json["are_rows_raised"] = true.into();
+        }
+        if let Some(moving) = moving {
+            moving.write(&mut json);
         }
         if let Some(most) = most_n_val {
             json["most_n_val"] = (*most).into();
@@ -145,8 +162,8 @@ impl CommittedProps {
             least_n_val: Some(least),
             most_n_val: (most > after.n_val).then_some(most),
             is_copied,
-            removed_ms: None,
             change,
+            ..Self::default()
         }
     }
 
@@ -164,9 +181,10 @@ struct Types {
     awaits_format: bool,
     types: BTreeMap<Bytes, Kind>,
     buckets: BTreeMap<Bucket, (Arc<Props>, ReplicaCountRange)>,
+    moves: Vec<ReplicaMove>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Kind {
     active: bool,
     /// The type is being deleted. It still counts as active for listings, but its buckets are unknown.
@@ -175,29 +193,59 @@ struct Kind {
     written: ReplicaCountRange,
 }
 
+impl Kind {
+    /// Decodes a type, or with its type's move a bucket that inherits its `n_val`.
+    fn read(
+        decided: &CommittedProps,
+        base: &Props,
+        inherited: Option<NValMove>,
+        replicas: Option<u8>,
+    ) -> Self {
+        let replicas = replicas.unwrap_or(u8::MAX);
+        let mut props = decided.change.on(base);
+        // A consistent type's majorities must not change when the cluster's replica count is raised.
+        if !props.is_consistent() {
+            props.n_val = props.n_val.min(replicas);
+        }
+
+        let inherited_n_vals = inherited.map_or(0, |it| it.n_vals);
+        let own =
+            decided.moving.map(|it| NValMove { n_vals: it.quorums.n_vals | inherited_n_vals, ..it.quorums });
+        let moving = own.or(inherited).map(|it| it.fitted(replicas).with(props.n_val));
+        props.set_n_val_move(moving);
+
+        let read_n_val = moving.map_or(props.n_val, |it| it.from);
+        let least = decided.least_n_val.unwrap_or(read_n_val).min(read_n_val);
+        let most = decided.most_n_val.map_or(props.n_val, |most| most.min(replicas));
+        let most = moving.map_or(most, |it| most.max(it.greatest()));
+        let is_closed = decided.removed_ms.is_some();
+        Self {
+            active: decided.active || is_closed,
+            is_closed,
+            props: Arc::new(props),
+            written: ReplicaCountRange { least, most },
+        }
+    }
+
+    /// Decodes a bucket of this type.
+    fn bucket(&self, decided: CommittedProps, replicas: Option<u8>) -> Self {
+        let decided = decided.without_placement().inheriting_consistency(&self.props);
+        let inherited = self.props.n_val_move().filter(|_| !decided.names_n_val());
+        let mut own = Self::read(&decided, &self.props, inherited, replicas);
+
+        let stands_alone = decided.moving.is_some() || decided.is_copied && decided.names_n_val();
+        if !stands_alone {
+            own.written.least = own.written.least.min(self.written.least);
+        }
+        own
+    }
+}
+
 impl Types {
     fn read(source: PropertySets, replicas: Option<u8>, default_type: &Props, may_place: bool) -> Self {
         let mut types = BTreeMap::new();
         let mut buckets = BTreeMap::new();
-        let fitted = |mut props: Props| {
-            // A consistent type's majorities must not change when the cluster's replica count is raised.
-            if !props.is_consistent() {
-                props.n_val = props.n_val.min(replicas.unwrap_or(u8::MAX));
-            }
-            Arc::new(props)
-        };
-        let kind = |decided: &CommittedProps, base: &Props| {
-            let props = fitted(decided.change.on(base));
-            let least = decided.least_n_val.unwrap_or(props.n_val).min(props.n_val);
-            let most = decided.most_n_val.map_or(props.n_val, |most| most.min(replicas.unwrap_or(u8::MAX)));
-            let is_closed = decided.removed_ms.is_some();
-            Kind {
-                active: decided.active || is_closed,
-                is_closed,
-                props,
-                written: ReplicaCountRange { least, most },
-            }
-        };
+        let kind = |decided: &CommittedProps, base: &Props| Kind::read(decided, base, None, replicas);
         let default = kind(&CommittedProps { active: true, ..CommittedProps::default() }, default_type);
         types.insert(Bytes::from_static(DEFAULT_TYPE), default);
         // Buckets sort before types in the catalog but inherit from them, so types take a pass of their own.
@@ -221,14 +269,11 @@ impl Types {
         for (name, decided) in decided() {
             let Some(Name::Bucket(bucket)) = name else { continue };
             let Some(of_type) = types.get(bucket.kind()) else { continue };
-            let decided = decided.without_placement().inheriting_consistency(&of_type.props);
-            let own = kind(&decided, &of_type.props);
-            let stands_alone = decided.is_copied && decided.names_n_val();
-            let ReplicaCountRange { least, most } = own.written;
-            let least = if stands_alone { least } else { least.min(of_type.written.least) };
-            buckets.insert(bucket, (own.props, ReplicaCountRange { least, most }));
+            let own = of_type.bucket(decided, replicas);
+            buckets.insert(bucket, (own.props, own.written));
         }
-        Self { source, replicas, awaits_format, types, buckets }
+        let types = Self { source, replicas, awaits_format, types, buckets, moves: Vec::new() };
+        Self { moves: moves::pending(&types), ..types }
     }
 
     fn is_of(&self, source: &PropertySets, replicas: Option<u8>) -> bool {
@@ -299,6 +344,13 @@ impl Buckets {
     /// [`NameError::UnknownType`]: there is no such type, or it has not been activated.
     pub fn props(&self, bucket: &Bucket) -> Result<Arc<Props>, NameError> {
         Ok(self.known_types().of_bucket(bucket)?.0.clone())
+    }
+
+    /// Returns the properties of the bucket that a row belongs to; `None` if its key is malformed, or its type is unknown.
+    #[must_use]
+    pub fn props_of_row(&self, row: &[u8]) -> Option<Arc<Props>> {
+        let [kind, name, _] = crate::parts(row)?;
+        self.props(&Bucket::typed(Bytes::copy_from_slice(kind), Bytes::copy_from_slice(name)).ok()?).ok()
     }
 
     /// Returns a bucket's properties, and the lowest replication factor that its keys may have been written with. After
@@ -490,7 +542,10 @@ impl Buckets {
             let change = to(&decided.change);
             let (before, after) = (decided.change.on(&base), change.on(&base));
             self.allow(Phase::Update, &before, &after, &change)?;
-            Ok(Some(decided.changed(change, [&before, &after]).write(after.n_val)))
+
+            let next = decided.changed(change, [&before, &after]);
+            let in_effect = Kind::read(&decided, &base, None, self.cluster.replicas());
+            Ok(Some(self.with_move([&decided, &next], &in_effect, after.n_val, None).write(after.n_val)))
         };
         self.properties.change(&type_name(kind), to).await
     }
@@ -503,7 +558,8 @@ impl Buckets {
         let to = |held: Option<&PropertySet>| {
             let types = self.known_types();
             types.of_bucket(bucket)?;
-            let of_type = &types.of_type(bucket.kind())?.props;
+            let kind = types.of_type(bucket.kind())?;
+            let of_type = &kind.props;
             let decided = held.map(CommittedProps::read).unwrap_or_default();
             let change = decided.change.and(change);
             let (before, after) = (decided.change.on(of_type), change.on(of_type));
@@ -512,7 +568,11 @@ impl Buckets {
             if change.stored().is_empty() && held.is_none() {
                 return Ok(None);
             }
-            Ok::<_, PropsError>(Some(decided.changed(change, [&before, &after]).write(after.n_val)))
+
+            let next = decided.changed(change, [&before, &after]);
+            let in_effect = kind.bucket(decided.clone(), types.replicas);
+            let next = self.with_move([&decided, &next], &in_effect, after.n_val, Some(kind));
+            Ok::<_, PropsError>(Some(next.write(after.n_val)))
         };
         self.properties.change(&bucket_name(bucket), to).await
     }

@@ -133,6 +133,7 @@ pub struct Metrics {
     pub(crate) linked_bytes: Counter,
     pub link_lag_seconds: Gauge,
     pub link_kept_deletes: Gauge,
+    pub replica_moves: Gauge,
     pub state_forked: Gauge,
     pub voter_unconfirmed: Gauge,
     pub(crate) settled_items: Counter,
@@ -235,6 +236,7 @@ impl Metrics {
                 linked_bytes: counter!("rondel_core_linked_bytes_total"),
                 link_lag_seconds: gauge!("rondel_core_link_lag_seconds"),
                 link_kept_deletes: gauge!("rondel_core_link_kept_deletes"),
+                replica_moves: gauge!("rondel_core_replica_moves"),
                 state_forked: gauge!("rondel_core_state_forked"),
                 voter_unconfirmed: gauge!("rondel_core_voter_unconfirmed"),
                 settled_items: counter!("rondel_core_settled_items_total"),
@@ -442,6 +444,10 @@ fn describe() {
         "rondel_core_linked_bytes_total",
         Unit::Bytes,
         "bytes fetched by cross-cluster replication"
+    );
+    describe_gauge!(
+        "rondel_core_replica_moves",
+        "changes of a replication factor whose replicas are still moving"
     );
     describe_gauge!(
         "rondel_core_link_lag_seconds",

@@ -15,6 +15,7 @@ pub const REBUILD: &str = "rebuild";
 pub const REGISTER_EXPIRY: &str = "register-expiry";
 pub const REGISTER_GC: &str = "register-gc";
 pub const REGISTER_REBUILD: &str = "register-rebuild";
+pub const REPLICA_MOVES: &str = "replica-moves";
 pub const SCHEMA_MIGRATION: &str = "schema-migration";
 pub const SCHEMA_UPGRADE: &str = "schema-upgrade";
 pub const SECONDARY_INDEXES: &str = "secondary-indexes";

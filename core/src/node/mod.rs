@@ -24,6 +24,7 @@ pub(crate) mod peers;
 mod planner;
 mod properties;
 mod registers;
+mod replica_moves;
 mod reports;
 mod resources;
 mod salvage;
@@ -69,6 +70,7 @@ pub use peers::time::ClusterTime;
 pub use planner::{PlanObstacle, UnsafeStopError};
 pub use properties::{Properties, PropertySets};
 pub use registers::RegisterStatus;
+pub use replica_moves::{MovePhase, MoveProgress, MoveStep, ReplicaMove, ReplicaMoves};
 pub use reports::{
     collection::CollectionStatus,
     explanation::{Bottleneck, Explanation, ReplicaTimes},
@@ -166,6 +168,7 @@ pub(crate) struct Node {
     /// The property sets of all services.
     catalog: watch::Sender<Arc<Vec<PropertySet>>>,
     links: Links,
+    replica_moves: replica_moves::ReplicaMovesSlot,
     addresses: Mutex<membership::addresses::AddressBook>,
     /// The addresses of this node's listeners, as it gossips them.
     advertised: Mutex<Vec<crate::membership::gossip::Address>>,
@@ -203,6 +206,7 @@ thread_safe!(Node {
     members,
     catalog,
     links,
+    replica_moves,
     addresses,
     advertised,
     enabling_registers,

@@ -202,8 +202,13 @@ impl Names {
         loop {
             match &mut self.source {
                 Source::Index => {
-                    if let Ok(page) = self.client.index_page(&self.rest).await {
-                        return Some(Ok(self.of_page(&page)));
+                    match self.client.index_page(&self.rest).await {
+                        Ok(page) => return Some(Ok(self.of_page(&page))),
+                        // A scan would fail too, but only after its first names.
+                        Err(error) if self.client.service.has_lost_sole_replicas(self.n) => {
+                            return Some(Err(error));
+                        }
+                        Err(_) => {}
                     }
                     // The scan reports any cause that is not specific to the index.
                     if let Err(error) = self.start_scan() {

@@ -122,6 +122,10 @@ impl Client {
     }
 
     /// Returns a key's row key, encoded for the placement of its bucket type.
+    fn is_moving(&self, key: &Key) -> bool {
+        self.buckets.props_of_row(key.unplaced_row()).is_some_and(|props| props.is_moving())
+    }
+
     fn row(&self, key: &Key) -> Bytes {
         self.buckets.place_bytes(key.unplaced_row())
     }
@@ -238,7 +242,11 @@ impl Client {
         };
         let until = self.cluster.env().now() + asked.options.deadline;
         let options = Options { retry_elsewhere: update.may_be_done_twice(), ..asked.options.clone() };
-        match self.service.update(self.row(key), update).options(options).await {
+        // A new owner may lack the value that the reply shows, or that a removal without a context means.
+        let needs_history = update.return_value || !update.removals.is_empty();
+        let request = self.service.update(self.row(key), update).options(options);
+        let request = if needs_history && self.is_moving(key) { request.by_first_owner() } else { request };
+        match request.await {
             Ok(Updated::Done) => Ok(None),
             Ok(Updated::Facts(facts)) => Ok(Fetched::of(&Msg::new(&facts), kind)),
             Ok(Updated::Refused(refusal)) => Err(UpdateError::refused(refusal, value_bytes_max)),

@@ -1,17 +1,26 @@
 //! Replication factor changes: adds or removes replicas of existing keys after an `n_val` has changed.
 //!
-//! After an increase, one node reads every key from all its slots, so that read repair fills the new ones. It then
-//! records completion in the properties. Until then, a read that finds nothing asks the former replicas again.
+//! Core moves the replicas, by the records of `rondel-buckets` (docs/internals/replica-moves.md).
 //!
-//! After a decrease, surplus replicas are removed, and completion is recorded likewise. A node that has not learned the
-//! new `n_val` would still read them, so removal waits until all members have been up for a while.
+//! After a decrease has ended, one node removes the surplus replicas, and records that in the properties. It waits until all
+//! members have been up for a while, so that no request can still look for them.
 
 use crate::services::{RegistryEntry, ServiceRegistry};
 use bytes::Bytes;
-use futures_util::{StreamExt as _, future::join_all};
-use rondel_core::{Cluster, env::Env, node::MemberState};
-use rondel_kv::{Bucket, Client, ListError, ListOptions, Need, Reads, ShortOfCopies, SurplusCopies};
-use std::time::{Duration, Instant};
+use futures_util::{
+    StreamExt as _,
+    future::{BoxFuture, join_all},
+};
+use rondel_core::{
+    Cluster,
+    env::Env,
+    node::{ChangeError, MemberState, ReplicaMove, ReplicaMoves},
+};
+use rondel_kv::{Bucket, Client, ListError, ListOptions, SurplusCopies};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 /// The pause between two checks of the properties.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
@@ -19,7 +28,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(10);
 const KEYS_AT_ONCE: usize = 8;
 /// The most reads of one key in a round. A key that is still incomplete waits for the next round.
 const READS_MAX: usize = 5;
-/// The pause between two reads of a key, for read repair to complete.
+/// The pause between two reads of a key, while an owner can't confirm its row.
 const PAUSE: Duration = Duration::from_millis(50);
 /// The timeout for processing one bucket.
 const BUCKET_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -34,6 +43,8 @@ pub async fn run(cluster: Cluster, client: Client) {
 /// Adjusts the replicas of all registered services after each change of an `n_val`, for as long as the node runs.
 pub async fn run_with_registry(registry: ServiceRegistry) {
     let cluster = registry.cluster().clone();
+    cluster.move_replicas(Arc::new(BucketMoves(registry.clone())));
+
     let (env, name) = (cluster.env().clone(), cluster.name().to_owned());
     let copier = Copier { env: env.clone(), client: registry.kv().clone(), registry };
     // Surplus replicas are removed only after all members have been up this long. By then every member has learned the
@@ -43,11 +54,6 @@ pub async fn run_with_registry(registry: ServiceRegistry) {
     let mut surplus_since: Vec<(SurplusCopies, Instant)> = Vec::new();
     loop {
         env.sleep(LOOK_EVERY).await;
-        for short in copier.client.short_of_copies() {
-            if copier.is_for(&short.kind, short.bucket.as_ref(), &name) {
-                copier.copy(&short).await;
-            }
-        }
         let surplus = copier.client.surplus_copies();
         let all_are_up = cluster.status().members.iter().all(|member| member.state == MemberState::Up);
         surplus_since.retain(|(known, _)| all_are_up && surplus.contains(known));
@@ -62,6 +68,38 @@ pub async fn run_with_registry(registry: ServiceRegistry) {
                 Some(_) => {}
             }
         }
+    }
+}
+
+/// The changes of `n_val`, for all registered services.
+struct BucketMoves(ServiceRegistry);
+
+impl ReplicaMoves for BucketMoves {
+    fn pending(&self) -> Vec<ReplicaMove> {
+        self.0.kv().buckets().replica_moves()
+    }
+
+    fn concerns(&self, service: &str) -> bool {
+        self.0.named(service.as_bytes()).is_some()
+    }
+
+    fn slots(&self, _service: &str, key: &[u8]) -> Option<u8> {
+        Some(self.0.kv().buckets().props_of_row(key)?.stored_n_val())
+    }
+
+    fn complete<'a>(&'a self, of: &'a ReplicaMove) -> BoxFuture<'a, Result<(), ChangeError>> {
+        Box::pin(async move {
+            let buckets = self.0.kv().buckets();
+            buckets.complete_move(of).await?;
+            if buckets.replica_moves().iter().all(|pending| pending.subject != of.subject) {
+                tracing::info!(of = of.subject, "every object has n_val replicas");
+            }
+            Ok(())
+        })
+    }
+
+    fn abandon<'a>(&'a self, of: &'a ReplicaMove) -> BoxFuture<'a, Result<(), ChangeError>> {
+        Box::pin(self.0.kv().buckets().abandon_move(of))
     }
 }
 
@@ -80,24 +118,9 @@ impl Copier {
         slots.is_some_and(|slots| slots.first().is_some_and(|slot| slot.name == name))
     }
 
-    async fn copy(&self, short: &ShortOfCopies) {
-        let what = name_of(&short.kind, short.bucket.as_ref());
-        let copied = self.each(&short.kind, short.bucket.as_ref(), Self::is_everywhere).await;
-        match copied {
-            Ok(0) => match self.client.note_copies(short).await {
-                Ok(()) => tracing::info!(of = what, "every object has n_val replicas"),
-                Err(error) => {
-                    tracing::warn!(of = what, %error, "replicas were added, but that cannot be recorded")
-                }
-            },
-            Ok(left) => tracing::info!(of = what, left, "some objects lack replicas; retrying"),
-            Err(error) => tracing::warn!(of = what, %error, "cannot add replicas now; retrying"),
-        }
-    }
-
     async fn remove(&self, surplus: &SurplusCopies) {
         let what = name_of(&surplus.kind, surplus.bucket.as_ref());
-        match self.each(&surplus.kind, surplus.bucket.as_ref(), Self::is_nowhere_else).await {
+        match self.each(&surplus.kind, surplus.bucket.as_ref()).await {
             Ok(0) => match self.client.note_no_surplus(surplus).await {
                 Ok(()) => tracing::info!(of = what, "no object has more than n_val replicas"),
                 Err(error) => {
@@ -113,40 +136,31 @@ impl Copier {
         }
     }
 
-    /// Adjusts the replicas of every key in a bucket or type. Returns the number of keys that are not done yet.
-    async fn each<'a>(
-        &'a self,
-        kind: &Bytes,
-        bucket: Option<&Bucket>,
-        is_done: impl AsyncFn(&'a Self, Bucket, Bytes, RegistryEntry) -> bool,
-    ) -> Result<usize, ListError> {
+    /// Removes the surplus replicas of every key in a bucket or type. Returns the number of keys that are not done yet.
+    async fn each(&self, kind: &Bytes, bucket: Option<&Bucket>) -> Result<usize, ListError> {
         let within = || ListOptions { timeout: Some(BUCKET_MAX) };
         let mut left = 0;
         if let Some(bucket) = bucket {
-            return self.each_key(bucket, within(), &is_done).await;
+            return self.each_key(bucket, within()).await;
         }
         let mut buckets = self.registry.list_buckets(kind, within());
         while let Some(names) = buckets.next().await.transpose()? {
             for name in names {
-                left += self.each_key(&Bucket::typed(kind.clone(), name)?, within(), &is_done).await?;
+                left += self.each_key(&Bucket::typed(kind.clone(), name)?, within()).await?;
             }
         }
         Ok(left)
     }
 
-    async fn each_key<'a>(
-        &'a self,
-        bucket: &Bucket,
-        within: ListOptions,
-        is_done: &impl AsyncFn(&'a Self, Bucket, Bytes, RegistryEntry) -> bool,
-    ) -> Result<usize, ListError> {
+    async fn each_key(&self, bucket: &Bucket, within: ListOptions) -> Result<usize, ListError> {
         let mut left = 0;
         for registered in self.registry.serving(bucket) {
             let mut keys = registered.service.list_keys(bucket, within);
             while let Some(keys) = keys.next().await.transpose()? {
                 for some in keys.chunks(KEYS_AT_ONCE) {
-                    let done =
-                        some.iter().map(|key| is_done(self, bucket.clone(), key.clone(), registered.clone()));
+                    let done = some
+                        .iter()
+                        .map(|key| self.is_nowhere_else(bucket.clone(), key.clone(), registered.clone()));
                     left += join_all(done).await.into_iter().filter(|is_done| !is_done).count();
                 }
             }
@@ -158,18 +172,6 @@ impl Copier {
     async fn is_nowhere_else(&self, bucket: Bucket, key: Bytes, registered: RegistryEntry) -> bool {
         for _ in 0..READS_MAX {
             if registered.service.remove_surplus(&bucket, &key).await {
-                return true;
-            }
-            self.env.sleep(PAUSE).await;
-        }
-        false
-    }
-
-    /// Reads a key, a few times at most, until all its slots hold it. Returns whether they do.
-    async fn is_everywhere(&self, bucket: Bucket, key: Bytes, registered: RegistryEntry) -> bool {
-        let reads = Reads { r: Some(Need::All), notfound_ok: Some(false), ..Reads::default() };
-        for _ in 0..READS_MAX {
-            if registered.service.contains(&bucket, &key, reads).await {
                 return true;
             }
             self.env.sleep(PAUSE).await;

@@ -152,7 +152,7 @@ impl BucketService for DataTypes {
     fn restore_absent<'a>(&'a self, rows: &'a [(Bytes, Bytes)]) -> BoxFuture<'a, Vec<Option<Restored>>> {
         Box::pin(async move {
             // Core loads no item with zero replicas, so the row's own restore reports what is wrong with it.
-            let n_val = |row: &Bytes| self.key_of(row).map_or(0, |(_, props)| props.n_val);
+            let n_val = |row: &Bytes| self.key_of(row).map_or(0, |(_, props)| props.stored_n_val());
             let rows: Vec<_> =
                 rows.iter().map(|(row, value)| (row.clone(), n_val(row), value.clone())).collect();
             let outcome = |has_value| if has_value { Restored::Done } else { Restored::Nothing };
@@ -187,7 +187,7 @@ impl BucketService for DataTypes {
         Box::pin(async move {
             let key = Key::new(bucket.kind(), bucket.name(), key);
             let (Ok(props), Ok(key)) = (self.buckets.props(bucket), key) else { return false };
-            self.client.reduce_replicas(&key, props.n_val).await == Ok(true)
+            self.client.reduce_replicas(&key, props.stored_n_val()).await == Ok(true)
         })
     }
 }

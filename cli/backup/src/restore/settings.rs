@@ -13,7 +13,8 @@ use std::collections::BTreeMap;
 const BATCH_SETTINGS: usize = 50;
 /// Fields that differ between clusters although the setting means the same: the id and age of a user or group, and the progress
 /// of an `n_val` change.
-const LOCAL_FIELDS: [&str; 5] = ["id", "created_s", "least_n_val", "most_n_val", "is_copied"];
+const LOCAL_FIELDS: [&str; 7] =
+    ["id", "created_s", "least_n_val", "most_n_val", "is_copied", "are_rows_raised", "n_val_move"];
 
 impl Restore<'_> {
     /// Sends the selected settings that the cluster lacks. Returns those that it has added, or would add in a dry run.

@@ -5,6 +5,7 @@
 
 mod change;
 mod hook;
+pub(crate) mod n_val_move;
 pub(crate) mod placement;
 mod rules;
 mod table;

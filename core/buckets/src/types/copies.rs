@@ -41,11 +41,15 @@ impl Types {
         &self,
         differs: impl Fn(ReplicaCountRange, u8) -> bool,
     ) -> Vec<(Bytes, Option<Bucket>, PropertySet)> {
-        let is_meant = |kind: &Kind| kind.active && differs(kind.written, kind.props.n_val);
+        // During a move the surplus is still read, and the missing replicas are core's to add.
+        let is_meant =
+            |kind: &Kind| kind.active && !kind.props.is_moving() && differs(kind.written, kind.props.n_val);
         let types = self.types.iter().filter(|(_, kind)| is_meant(kind)).map(|(name, _)| (name, None));
         // A listed type includes its buckets.
         let buckets = self.buckets.iter().filter(|(bucket, (props, written))| {
-            differs(*written, props.n_val) && !self.types.get(bucket.kind()).is_some_and(is_meant)
+            !props.is_moving()
+                && differs(*written, props.n_val)
+                && !self.types.get(bucket.kind()).is_some_and(is_meant)
         });
         let all = types.chain(buckets.map(|(bucket, _)| (bucket.kind(), Some(bucket.clone()))));
         let found = all.filter_map(|(kind, bucket)| {
@@ -59,7 +63,8 @@ impl Types {
 
 impl Buckets {
     /// Returns the types and buckets that may be under-replicated because `n_val` was raised. The application reads
-    /// each of their keys from all replicas to trigger read repair, and then calls [`Buckets::note_copies`].
+    /// each of their keys from all replicas to trigger read repair, and then calls [`Buckets::note_copies`]. One that
+    /// [moves replicas](rondel_core::Cluster::move_replicas) need not.
     #[must_use]
     pub fn short_of_copies(&self) -> Vec<ShortOfCopies> {
         let found = self.known_types().with_other_copies(|written, n_val| written.least < n_val);

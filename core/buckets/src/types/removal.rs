@@ -71,12 +71,17 @@ impl Buckets {
             let guards_ttl =
                 own.ttl != of_type.props.ttl && self.cluster.operator().catalog_use().total < MARKER_USE_MAX;
 
-            let is_needed = least_n_val.is_some()
-                || most_n_val.is_some()
-                || self.cluster.operator().has_links()
-                || guards_ttl;
             let removed_ms = Some(self.cluster.env().unix_ms());
             let marker = CommittedProps { least_n_val, most_n_val, removed_ms, ..CommittedProps::default() };
+            let in_effect = of_type.bucket(committed.clone(), types.replicas);
+            let with_move = self.with_move([&committed, &marker], &in_effect, n_val, Some(of_type));
+            let marker = if with_move.moving.is_some() { with_move } else { marker };
+
+            let is_needed = least_n_val.is_some()
+                || most_n_val.is_some()
+                || marker.moving.is_some()
+                || self.cluster.operator().has_links()
+                || guards_ttl;
             Ok::<_, PropsError>(is_needed.then(|| marker.write(n_val)))
         };
         self.properties.with_reserve().change(&super::bucket_name(bucket), to).await
@@ -91,7 +96,8 @@ impl Buckets {
             let committed = Some(CommittedProps::read(set)).filter(CommittedProps::is_reset)?;
             let (props, written) = types.of_bucket(&bucket).ok()?;
 
-            let is_settled = written.least >= props.n_val && written.most <= props.n_val;
+            let is_settled =
+                written.least >= props.n_val && written.most <= props.n_val && !props.is_moving();
             is_settled.then(|| ResetMarker { set: set.clone(), reset_ms: committed.removed_ms })
         };
         types.source.iter().filter_map(marker).collect()

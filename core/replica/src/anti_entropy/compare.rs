@@ -102,7 +102,9 @@ pub(crate) async fn missing_here(
     (after, last): (Option<&RowPlace>, Position),
 ) -> Result<Difference, Failure> {
     let size = slice_size(shared, part.is_moving(topology));
-    let (own, upto) = own_rows(shared, part, after, last, size).await?;
+    let (mut own, upto) = own_rows(shared, part, after, last, size).await?;
+    // A row whose N is too low for this slot is fetched again, which raises it. The hash trees would otherwise differ for ever.
+    own.retain(|(at, row)| stored_digest(at, row).is_none_or(|(n_val, _)| n_val > part.slot));
     let digests = digests_of(shared, part, &own).await;
 
     let body = ask(

@@ -33,7 +33,7 @@ use rondel_proto::id::{NodeId, Position, Ver};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 /// The most peers in a routine round: two a second at the default interval. Later rounds visit the others in turn.
@@ -116,13 +116,23 @@ pub async fn run(shared: Arc<Shared>) {
                 None if absence.is_none() => Scope::Routine,
                 _ => Scope::All,
             };
+            let began = shared.env.now();
             let round = exchange.round(&topology, scope);
             let compared = shared.env.worker(worker_names::ANTI_ENTROPY).watch(round).await;
+            shared.anti_entropy.comparisons.note_complete(compared.iter().map(Pair::key), began);
             if let Some(absence) = absence {
                 shared.handoff.missed_writes.compared(absence, uncompared(&shared, &topology, &compared));
             }
         }
     }
+}
+
+/// Whether this node has fetched all rows of these services that the other owners of its stable partitions had at `since`.
+pub fn has_fetched_all(shared: &Shared, topology: &Topology, services: &[usize], since: Instant) -> bool {
+    let comparisons = shared.anti_entropy.comparisons.all();
+    let is_complete =
+        |pair: &Pair| comparisons.get(&pair.key()).is_some_and(|it| it.complete_at >= Some(since));
+    pairs(topology, services).iter().all(is_complete)
 }
 
 /// Returns the ranges in which this node owns slots and has not compared with every other owner that is up.

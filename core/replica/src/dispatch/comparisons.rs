@@ -15,6 +15,8 @@ use tokio::sync::Notify;
 pub struct Comparison {
     /// When the two owners were last found equal, apart from writes in flight.
     pub alike_at: Option<Instant>,
+    /// This node has every row that the other owner had at this time.
+    pub complete_at: Option<Instant>,
     /// Number of hash tree leaves that differed in the last comparison.
     pub differing: u32,
 }
@@ -50,6 +52,12 @@ impl Comparisons {
         if differing == 0 {
             comparison.alike_at = Some(now);
         }
+    }
+
+    /// Records the comparisons that a round has completed, with their transfers.
+    pub(crate) fn note_complete(&self, completed: impl Iterator<Item = Compared>, round_began: Instant) {
+        let mut known = self.known.lock();
+        completed.for_each(|of| known.entry(of).or_default().complete_at = Some(round_began));
     }
 
     /// Counts rows that anti-entropy has fetched.

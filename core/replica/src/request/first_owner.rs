@@ -89,7 +89,7 @@ pub(super) async fn catch_up(shared: &Arc<Shared>, topology: &Arc<Topology>, spe
         service: found.service,
         partition,
         at: spec.at.clone(),
-        op: Op::Absorb { item, stand_in: 0, lazy: true },
+        op: Op::Absorb { item, stand_in: 0, lazy: true, is_repair: true },
         fence: Fence::default(),
         request_id: spec.request_id,
         n,

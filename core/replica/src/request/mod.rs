@@ -272,7 +272,7 @@ impl<V: Vnode> Service<V> {
     /// Lowers the replication factor of a key ([`Request::n`]) to `n`.
     ///
     /// The surplus replicas are removed once the first `n` owners have the item on disk. Returns `false` if the owners
-    /// can't all confirm that they hold the same item; retry later. No client may read or write the key with a greater
+    /// can't all confirm that now; retry later. No client may read or write the key with a greater
     /// `n` afterwards, including clients that are unaware of the change.
     ///
     /// # Errors
@@ -323,6 +323,14 @@ impl<V: Vnode> Service<V> {
     /// [`RequestError::NotServing`] if this node is not ready.
     pub fn replicas(&self) -> Result<u8, RequestError> {
         Ok(self.topology()?.replicas())
+    }
+
+    /// Whether some partition has lost the only replicas of its items with this N, so that a scan would fail midway.
+    #[doc(hidden)]
+    pub fn has_lost_sole_replicas(&self, n: u8) -> bool {
+        let Ok(topology) = self.topology() else { return false };
+        let mut partitions = topology.placement().iter();
+        partitions.any(|(partition, _)| topology.lost_sole_owner(n.into(), partition.first()).is_some())
     }
 
     /// Returns a unique id for a request that may be retried. See [`Request::request_id`].

@@ -1,7 +1,7 @@
-//! Lowering a key's replication factor, and removing its surplus replicas (docs/internals/replication.md).
+//! Lowering a key's replication factor, and removing its surplus replicas (docs/internals/replica-moves.md).
 //!
-//! Every row records its N. Once all owners hold the same item, each records the smaller N. Owners that no longer have
-//! a slot for the key then remove their row like any stray replica (docs/internals/ownership-handoff.md).
+//! Every row records its N. All owners record the smaller N together. Those that no longer have a slot for the key then
+//! hand off and remove their row like any stray replica (docs/internals/ownership-handoff.md).
 
 use super::Plan;
 use crate::{
@@ -22,7 +22,7 @@ use rondel_proto::{
 };
 use std::sync::Arc;
 
-/// Lowers N to that of `plan`. Returns `false` if an owner can't report its item now, or holds a different one.
+/// Lowers N to that of `plan`. Returns `false` if an owner can't report its item now, or a remaining one lacks it.
 #[boxed]
 pub(super) async fn keep(shared: &Arc<Shared>, plan: &Plan, service: usize) -> bool {
     let topology = &plan.topology;
@@ -40,22 +40,23 @@ pub(super) async fn keep(shared: &Arc<Shared>, plan: &Plan, service: usize) -> b
         Some((owner, owned, held_of(held.ok()?)?))
     });
     let Some(held) = join_all(asked).await.into_iter().collect::<Option<Vec<_>>>() else { return false };
-    let Some(digest) = held.iter().find_map(|(_, _, held)| *held) else { return true };
+    if held.iter().all(|(_, _, held)| held.is_none()) {
+        return true;
+    }
     let stays = |owned: u16| owned.trailing_zeros() < u32::from(plan.quorum.n);
-    let is_same = |(_, owned, held): &(Occupant, u16, Option<Digest>)| match held {
-        Some(held) => *held == digest,
-        None => !stays(*owned),
-    };
-    if !held.iter().all(is_same) {
+    if held.iter().any(|(_, owned, held)| held.is_none() && stays(*owned)) {
         return false;
     }
+
     // Lower the remaining owners first, or they would take the greater N back from another owner.
     for is_kept in [true, false] {
-        let holders = held.iter().filter(|(_, owned, held)| held.is_some() && stays(*owned) == is_kept);
-        let lowered = holders.map(async |(owner, owned, _)| {
-            let body = lower_body(plan.quorum.n, digest);
-            let answer = asker.ask(*owner, *owned, core_message::LOWER, body).await;
-            answer.is_ok_and(|answer| answer.first() == Some(&1))
+        let owners = held.iter().filter(|(_, owned, _)| stays(*owned) == is_kept);
+        let holders = owners.filter_map(|(owner, owned, held)| Some((*owner, *owned, (*held)?)));
+        let lowered = holders.map(async |(owner, owned, digest)| {
+            let answer =
+                asker.ask(owner, owned, core_message::LOWER, lower_body(plan.quorum.n, digest)).await;
+            // A busy key changes all the time on the remaining owners, and each write records the smaller N.
+            answer.is_ok_and(|answer| is_kept || answer.first() == Some(&1))
         });
         if !join_all(lowered).await.into_iter().all(|is_lowered| is_lowered) {
             return false;

@@ -246,7 +246,7 @@ impl VnodeMaster {
                 }
                 let n = body.get_u8();
                 let (stand_in, lazy) = (head.stand_in, head.flags & flags::LAZY != 0);
-                (Op::Absorb { item: body, stand_in, lazy }, n)
+                (Op::Absorb { item: body, stand_in, lazy, is_repair: head.flags & flags::REPAIR != 0 }, n)
             }
             core_message::DELTAS => {
                 let Ok(interval) = Msg::<Interval>::from_bytes(body) else {
@@ -364,6 +364,11 @@ impl VnodeMaster {
     /// Adds the digest to a row that lacks it. See [`Op::Sum`].
     pub fn sum(&self, service: usize, partition: Partition, at: RowKey, deadline: Instant, reply: ReplyTo) {
         self.submit(Job::local((service, partition, at), Op::Sum, deadline, reply));
+    }
+
+    /// Raises a row's N. See [`Op::Sum`].
+    pub(crate) fn raise_n(&self, row: (usize, Partition, RowKey), n: u8, deadline: Instant, reply: ReplyTo) {
+        self.submit(Job { n, ..Job::local(row, Op::Sum, deadline, reply) });
     }
 
     /// Rewrites a row's index entries, and removes a stale one. See [`Op::Index`].

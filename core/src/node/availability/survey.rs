@@ -5,7 +5,7 @@ use crate::{
     consensus::DecidedState,
     dispatch::StoreCondition,
     node::{
-        Node, NodeState, Operator, UnsafeStopError,
+        MovePhase, Node, NodeState, Operator, UnsafeStopError,
         planner::{ClusterDescription, MemberDescription},
         reports::transfers::AskReport,
     },
@@ -185,7 +185,8 @@ impl Node {
         };
         let members =
             state.topology.members.iter().map(|member| (member.node, describe(member.node))).collect();
-        ClusterDescription { state, members }
+        let moves = self.pending_replica_moves().into_iter().filter(|it| it.phase != MovePhase::Repair);
+        ClusterDescription { state, members, replica_moves: moves.map(|it| it.subject).collect() }
     }
 
     pub(super) async fn survey_conditions(self: &Arc<Self>, topology: &Topology) -> ConditionSurvey {

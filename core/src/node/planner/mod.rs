@@ -24,6 +24,8 @@ pub(super) struct ClusterDescription {
     pub(super) state: Arc<DecidedState>,
     /// Has an entry for each member.
     pub(super) members: BTreeMap<NodeId, MemberDescription>,
+    /// The subjects of the replica moves whose writes wait for more replicas than usual.
+    pub(super) replica_moves: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default)]

@@ -94,7 +94,7 @@ impl World {
             (member.node, description)
         };
         let members = self.state.topology.members.iter().map(describe).collect();
-        ClusterDescription { state: Arc::new(self.state.clone()), members }
+        ClusterDescription { state: Arc::new(self.state.clone()), members, replica_moves: Vec::new() }
     }
 
     fn killing(&self, node: NodeId) -> Self {

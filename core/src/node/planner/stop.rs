@@ -35,6 +35,9 @@ impl ClusterDescription {
         partitions.for_each(|partition| check.partition(partition));
         check.voters();
         check.hints();
+        check
+            .causes
+            .extend(self.replica_moves.first().map(|subject| format!("the n_val of {subject} is changing")));
         check.causes.extend(self.needed_relay(&[node]).map(|obstacle| obstacle.to_string()));
 
         match check {

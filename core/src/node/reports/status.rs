@@ -285,6 +285,7 @@ impl Node {
         metrics.clock_behind_seconds.set(self.reluctance.clock_behind_ms() as f64 / 1000.0);
         metrics.peers_connected.set(connected as f64);
         metrics.link_lag_seconds.set(self.link_lag().as_secs_f64());
+        metrics.replica_moves.set(self.pending_replica_moves().len() as f64);
         metrics.link_kept_deletes.set(self.shared.gc.progress.kept().values().sum::<u64>() as f64);
         metrics.state_forked.set(f64::from(u8::from(self.fork().is_some())));
         metrics.voter_unconfirmed.set(f64::from(u8::from(self.is_unconfirmed())));

@@ -222,6 +222,53 @@ pub struct Transfers {
     pub waiting: Vec<Waiting>,
     /// Members that did not answer.
     pub silent: Vec<String>,
+    /// The changes of `n_val` whose replicas are still moving, if there are any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub n_val_changes: Option<NValChanges>,
+}
+
+impl Transfers {
+    /// Whether neither slots nor the replicas of a changed `n_val` are moving.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.running.is_empty() && self.waiting.is_empty() && self.n_val_changes.is_none()
+    }
+}
+
+/// The changes of `n_val` whose replicas are still moving.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NValChanges {
+    /// The number of these changes.
+    pub count: usize,
+    /// The first hundred.
+    pub changes: Vec<NValChange>,
+    /// What they wait for, as a phrase that names the members.
+    pub waits_for: String,
+    /// Whether that needs an operator: a member is down, or runs an earlier release.
+    pub is_blocked: bool,
+}
+
+/// The change of one bucket's or bucket type's `n_val`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NValChange {
+    /// The bucket or bucket type, as a phrase.
+    pub subject: String,
+    /// The number of replicas that all keys have.
+    pub from: u8,
+    /// The new `n_val`.
+    pub to: u8,
+}
+
+impl std::fmt::Display for NValChange {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { subject, from, to } = self;
+        match from == to {
+            true => write!(out, "{subject} is completing its change to {to} replicas"),
+            false => write!(out, "{subject} goes from {from} to {to} replicas"),
+        }
+    }
 }
 
 /// The handoff of one slot.

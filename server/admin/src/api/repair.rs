@@ -108,10 +108,18 @@ pub struct SetAside {
 impl Repairs {
     /// Returns whether every member has found its replicas equal within `within_ms`: all of them, or `only` one partition.
     pub fn are_equal_within(&self, within_ms: u64, only: Option<u16>) -> bool {
-        let partitions = self.members.iter().flat_map(|member| &member.partitions);
-        let mut meant = partitions.filter(|of| only.is_none_or(|only| of.partition == only));
-        self.silent.is_empty()
-            && meant.all(|of| of.differing == 0 && of.alike_ms.is_some_and(|alike| alike <= within_ms))
+        self.silent.is_empty() && self.unequal_members(within_ms, only).is_empty()
+    }
+
+    /// Returns the members that have answered, and have not found their replicas equal within `within_ms`.
+    #[must_use]
+    pub fn unequal_members(&self, within_ms: u64, only: Option<u16>) -> Vec<&str> {
+        let is_equal = |member: &Member| {
+            let mut meant =
+                member.partitions.iter().filter(|of| only.is_none_or(|only| of.partition == only));
+            meant.all(|of| of.differing == 0 && of.alike_ms.is_some_and(|alike| alike <= within_ms))
+        };
+        self.members.iter().filter(|member| !is_equal(member)).map(|member| member.node.as_str()).collect()
     }
 }
 

@@ -73,6 +73,9 @@ pub struct Vitals {
     pub capacities: BTreeMap<String, f64>,
     /// What holds up garbage collection on the node.
     pub garbage_collection: GarbageCollection,
+    /// The changes of `n_val` whose replicas are still moving, if the node knows of any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub n_val_changes: Option<super::cluster::NValChanges>,
 }
 
 /// The obstacles that a node's last pass of garbage collection has met.

@@ -1,4 +1,4 @@
-//! Diagnostic rules for capabilities, quotas, backups, MapReduce jobs and the backlog of hooks.
+//! Diagnostic rules for capabilities, quotas, backups, changes of `n_val`, MapReduce jobs and the backlog of hooks.
 
 use super::{
     Finding,
@@ -15,8 +15,13 @@ use std::time::Duration;
 
 pub(super) fn findings(status: &Status) -> Vec<Finding> {
     let vitals: Vec<&Vitals> = status.reports().filter_map(|node| node.vitals.as_ref()).collect();
-    let of_cluster =
-        [unavailable(status), quota_nearly_full(&vitals), backup_old(&vitals), jobs_fail(&vitals)];
+    let of_cluster = [
+        unavailable(status),
+        quota_nearly_full(&vitals),
+        backup_old(&vitals),
+        jobs_fail(&vitals),
+        n_val_changing(&vitals),
+    ];
     of_cluster.into_iter().flatten().chain(status.reports().filter_map(hooks_behind)).collect()
 }
 
@@ -66,6 +71,22 @@ fn backup_old(vitals: &[&Vitals]) -> Option<Finding> {
             "run `rondel backup create`, and check the output of the job that should run it",
         )
     })
+}
+
+fn n_val_changing(vitals: &[&Vitals]) -> Option<Finding> {
+    let pending = vitals.iter().find_map(|vitals| vitals.n_val_changes.as_ref())?;
+    let first = pending.changes.first()?;
+    let (severity, remedy) = match pending.is_blocked {
+        true => (Warning, "start, upgrade or remove these members"),
+        false => (Note, "wait with `rondel transfers --wait`"),
+    };
+    let what = match pending.count {
+        1 => first.to_string(),
+        count => format!("{first}, and {} more change their n_val", count - 1),
+    };
+    let why =
+        format!("Keys may have only their former replicas. The change waits for {}.", pending.waits_for);
+    Some(Finding::new((severity, "n-val-changing"), what, why, remedy))
 }
 
 fn jobs_fail(vitals: &[&Vitals]) -> Option<Finding> {

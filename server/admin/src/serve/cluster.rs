@@ -8,8 +8,8 @@ use super::{
 };
 use crate::{
     api::cluster::{
-        Commit, Finalized, Forget, Limit, Member, Members, Plan, PlannedMember, Recovered, Ring, Slot, Token,
-        Transfer, Transfers, Waiting, Wish,
+        Commit, Finalized, Forget, Limit, Member, Members, NValChange, NValChanges, Plan, PlannedMember,
+        Recovered, Ring, Slot, Token, Transfer, Transfers, Waiting, Wish,
     },
     api::vitals::History,
 };
@@ -21,6 +21,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use rondel_access::Permission::{Administer, Operate, View};
+use rondel_core::node::MoveStep;
 use rondel_core::{
     cause::Cause,
     consensus::{ChangeId, MemberStatus, RingChange},
@@ -33,6 +34,9 @@ use rondel_core::{
 use rondel_proto::id::NodeId;
 use serde_json::json;
 use std::sync::Arc;
+
+/// The most changes of `n_val` that a response names.
+const N_VAL_CHANGES_MAX: usize = 100;
 
 pub(super) use rondel_core::node::MemberNames as Names;
 
@@ -374,7 +378,28 @@ async fn transfers(State(node): State<Arc<NodeAdmin>>) -> Answer<Transfers> {
         .collect();
     waiting.sort_by(|a, b| a.node.cmp(&b.node));
     let silent = all.silent.iter().map(|node| names.of(*node)).collect();
-    Ok(Json(Transfers { running: running.collect(), waiting, silent }))
+    Ok(Json(Transfers { running: running.collect(), waiting, silent, n_val_changes: n_val_changes(cluster) }))
+}
+
+pub(super) fn n_val_changes(cluster: &rondel_core::Cluster) -> Option<NValChanges> {
+    let progress = cluster.operator().replica_moves()?;
+    let names = Names::of_members(cluster);
+    let mut members = Vec::from_iter(progress.members.iter().map(|node| names.of(*node)));
+    members.sort();
+
+    let waits_for = match members.is_empty() {
+        true => progress.step.to_string(),
+        false => format!("{}: {}", progress.step, members.join(", ")),
+    };
+    let count = progress.moves.len();
+    let first = progress.moves.into_iter().take(N_VAL_CHANGES_MAX);
+    let changes = first.map(|it| NValChange { subject: it.subject, from: it.from, to: it.to }).collect();
+    Some(NValChanges {
+        count,
+        changes,
+        waits_for,
+        is_blocked: matches!(progress.step, MoveStep::Upgrade | MoveStep::Return),
+    })
 }
 
 async fn limit(

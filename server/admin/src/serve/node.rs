@@ -339,6 +339,7 @@ impl NodeAdmin {
             backup_age_s: self.last_backup.age().map(|age| age.as_secs()),
             capacities: self.cluster().map(super::ageing::capacities).unwrap_or_default(),
             garbage_collection: self.cluster().map(super::ageing::garbage_collection).unwrap_or_default(),
+            n_val_changes: self.cluster().and_then(super::cluster::n_val_changes),
             ..self.watch.vitals()
         }
     }

@@ -1,9 +1,10 @@
 //! The data of members that were removed by force, or whose place an empty node has taken (docs/internals/planner.md).
 
 use crate::kv::{
-    harness::{Nodes, all, bucket, with_config, with_nodes},
+    harness::{Nodes, bucket, with_config, with_nodes},
     links::{REAP_AFTER, put, put_into, set_up, texts},
 };
+use futures_util::StreamExt as _;
 use rondel_core::{
     consensus::Wish,
     ring::position_of,
@@ -98,13 +99,17 @@ fn a_key_whose_only_replica_is_removed_is_an_error_until_it_returns_or_is_given_
     for returns in [true, false] {
         with_nodes(3, 4, |nodes| async move {
             let (single, key, owner) = write_sole_replica(&nodes).await;
+            for other in 0..40 {
+                put_into(&nodes, 0, &single, &format!("other {other}"), "v").await;
+            }
             remove_by_force(&nodes, owner).await;
 
             let member = nodes.node(0).await;
             let client = nodes.client(0).await;
             let get = async || client.get(&single, key.as_bytes(), GetOptions::default()).await;
             assert!(get().await.unwrap_err().to_string().contains("may have had the only replica"));
-            all(client.list_keys(&single, ListOptions::default())).await.unwrap_err();
+            let first_batch = Box::pin(client.list_keys(&single, ListOptions::default())).next().await;
+            assert!(first_batch.unwrap().unwrap_err().to_string().contains("may have had the only replica"));
             let [missing] = member.operator().missing_data().try_into().unwrap();
             assert!(missing.sole_partitions > 0 && missing.member.name == TestCluster::name_of(owner));
 

@@ -174,6 +174,35 @@ fn a_conditional_put_on_a_replica_that_lags_is_refused_by_the_quorum() {
     });
 }
 
+#[test]
+fn a_create_on_a_replica_that_has_missed_the_delete_succeeds() {
+    with_nodes(26, 3, |nodes| async move {
+        let keys = || (0..200_u8).map(|key| [key]);
+        let create = async |client: &rondel_kv::Client, key: [u8; 1], text: &str| {
+            let options = PutOptions { condition: Condition::Absent, ..PutOptions::default() };
+            client.put(&bucket(), Some(&key), Content::text(text), options).await.unwrap();
+        };
+        let first = nodes.client(0).await;
+        for key in keys() {
+            create(&first, key, "old").await;
+        }
+        nodes.come_to_rest().await;
+
+        nodes.kill(2);
+        for key in keys() {
+            first.delete(&bucket(), &key, rondel_kv::DeleteOptions::default()).await.unwrap();
+        }
+        nodes.start(2);
+        let third = nodes.client(2).await;
+        futures_util::future::join_all(keys().map(|key| create(&third, key, "new"))).await;
+
+        for key in keys() {
+            let found = first.get(&bucket(), &key, GetOptions::default()).await.unwrap();
+            assert_eq!(texts(found.as_ref()), ["new"]);
+        }
+    });
+}
+
 /// A node whose peers are all not yet ready would be alone on its preference list, and would acknowledge a quorum write
 /// by itself.
 #[test]

@@ -16,6 +16,7 @@ mod quotas;
 mod ranges;
 mod readers;
 mod registry;
+mod replica_moves;
 mod slow_requests;
 mod touched_rows;
 mod transactions;

@@ -88,8 +88,8 @@ pub enum Op {
     /// Run a handler as the coordinator, and pass the item to `early` at once. `lazy` requests no immediate sync.
     Coordinate { run: Run, early: Early, lazy: bool },
     /// Merge an item, write hints for the `stand_in` slots, and reply with the row's digest. `lazy` requests no
-    /// immediate sync.
-    Absorb { item: Bytes, stand_in: u16, lazy: bool },
+    /// immediate sync. A repair does not lower the row's N.
+    Absorb { item: Bytes, stand_in: u16, lazy: bool, is_repair: bool },
     /// As `Absorb`, given the deltas that lead to the item. Refuse if the row lacks their starting point.
     Deltas { interval: Msg<Interval>, stand_in: u16, lazy: bool },
     /// Act on a register as its acceptor. A collection lists the feed `marks` that would prevent it.
@@ -99,7 +99,7 @@ pub enum Op {
     /// Rewrite a row from memory because it is corrupt on disk, and reply whether it was written. A partial row is
     /// skipped unless all other owners have been asked, which completes it.
     Rewrite { asked_all: bool },
-    /// Rewrite a row with its digest and other metadata, and reply once that is durable.
+    /// Rewrite a row with its digest and other metadata, and at least the job's N. Reply once that is durable.
     Sum,
     /// Lower the item's N if it has this digest, and reply whether the digest matched.
     Lower { digest: Digest },

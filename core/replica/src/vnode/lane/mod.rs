@@ -352,8 +352,8 @@ impl Lane {
                 early.send(executed);
                 failed.map_or_else(|| Ok(Reply::written(Bytes::new(), lazy)), Err)
             }
-            Op::Absorb { item, stand_in, lazy } => {
-                let incoming = Incoming { item, stand_in, lazy };
+            Op::Absorb { item, stand_in, lazy, is_repair } => {
+                let incoming = Incoming { item, stand_in, lazy, is_repair };
                 self.absorb(&mut family, &target, incoming)
             }
             Op::Deltas { interval, stand_in, lazy } => {

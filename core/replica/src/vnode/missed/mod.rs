@@ -225,7 +225,7 @@ impl MissedWrites {
     }
 
     /// Returns whether this node is possibly stale or hints are held for it.
-    pub(crate) fn is_behind(&self) -> bool {
+    pub fn is_behind(&self) -> bool {
         self.is_behind.load(Ordering::Acquire)
     }
 

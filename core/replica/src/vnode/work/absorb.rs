@@ -21,6 +21,8 @@ pub(in crate::vnode) struct Incoming {
     pub(in crate::vnode) stand_in: u16,
     /// No immediate sync is requested.
     pub(in crate::vnode) lazy: bool,
+    /// The sender has only read the item, possibly from fewer slots than hold it.
+    pub(in crate::vnode) is_repair: bool,
 }
 
 impl Lane {
@@ -29,7 +31,7 @@ impl Lane {
         &mut self,
         family: &mut KeyRows,
         target: &Target<'_>,
-        Incoming { item, stand_in, lazy }: Incoming,
+        Incoming { item, stand_in, lazy, is_repair }: Incoming,
     ) -> Result<Reply, Failure> {
         let (service, at) = (target.service, target.at);
         let bad = |bad: BadArchive| Failure::because(FailureCode::BadRequest, bad);
@@ -39,6 +41,7 @@ impl Lane {
                 // In a lost range, write even an unchanged item: the cached row may come from the lost file. Also write
                 // to raise N, on which replicas must agree.
                 Absorbed::Unchanged => (held.clone(), family.in_gap || target.n > n_val, target.n.max(n_val)),
+                Absorbed::Changed(item) if is_repair => (item, true, target.n.max(n_val)),
                 Absorbed::Changed(item) => (item, true, target.n),
             },
             None => {

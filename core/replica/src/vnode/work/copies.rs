@@ -65,12 +65,13 @@ pub(in crate::vnode) fn rewrite(family: &mut KeyRows, asked_all: bool) -> Reply 
     Reply { when: When::Lazy, ..Reply::yes_or_no(is_whole) }
 }
 
-/// Rewrites a row with its digest, index entries and other metadata.
+/// Rewrites a row with its digest, index entries and other metadata, and with at least the target's N.
 pub(in crate::vnode) fn sum(family: &mut KeyRows, target: &Target<'_>) -> Reply {
     if let Content::Row(Row { n_val, mine, body: Body::Item(item), .. }) = &family.held
         && let Some(digest) = family.digest(target)
     {
-        family.after = After::Item(Put { item: item.clone(), n_val: *n_val, mine: *mine, digest });
+        let n_val = target.n.max(*n_val);
+        family.after = After::Item(Put { item: item.clone(), n_val, mine: *mine, digest });
         // Forces all index entries to be rewritten.
         family.in_gap = true;
     }
