@@ -280,6 +280,7 @@ impl Client<'_> {
                 record.check_linearizable().map(|()| record.set_checkpoint(read.versions))
             });
             checked.map_err(|problem| self.describe(&format!("the check of key {key}"), &problem))?;
+            self.site.run.forget_disturbance(Disturbance::PartialDelete(self.workload.profile().name, key));
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ use rondel_core::{
 };
 use rondel_dt::DtVnode;
 use rondel_kv::KvVnode;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The digests of objects and CRDTs, by service and row key.
 pub(super) type RowDigests = BTreeMap<(&'static str, Bytes), Digest>;
@@ -50,25 +50,6 @@ impl Site {
             digests.extend(digest_of(&row)?.map(|(_, digest)| ((row.service, row.key), digest)));
         }
         Ok(digests)
-    }
-
-    /// Returns the keys of which some replica has another `n_val` than `wanted`.
-    pub(super) async fn keys_with_former_n_val(
-        &self,
-        wanted: &BTreeMap<Bytes, u8>,
-    ) -> CheckResult<BTreeSet<Bytes>> {
-        let mut keys = BTreeSet::new();
-        for node in self.cluster.nodes() {
-            for row in self.cluster.rows(node).await.map_err(failed("listing rows"))? {
-                if digest_of(&row)?
-                    .zip(wanted.get(&row.key))
-                    .is_some_and(|((n_val, _), wanted)| n_val != *wanted)
-                {
-                    keys.insert(row.key);
-                }
-            }
-        }
-        Ok(keys)
     }
 
     /// Returns the `n_val` of each key of the workloads, by its row key. A row has the `n_val` with which it was written.

@@ -10,13 +10,9 @@ pub(super) enum Disturbance {
     /// A member does not serve, or a link is cut.
     Outage,
     WrongClock,
-    /// The replicas of this bucket follow a raised `n_val`.
-    RaisedNVal(&'static str),
-    /// The replicas of this bucket follow a lowered `n_val`.
-    LoweredNVal(&'static str),
     /// A rewind, an undo or a restore writes to this bucket.
     Rewind(&'static str),
-    /// A delete of this key in this bucket has run on a replica that lacked some of its versions.
+    /// A delete of this key in this bucket has run on a replica that lacked some of its versions. A checkpoint forgets it.
     PartialDelete(&'static str, Key),
 }
 
@@ -27,6 +23,10 @@ pub(super) struct Disturbances(Vec<(Disturbance, RangeInclusive<Duration>)>);
 impl Disturbances {
     pub(super) fn note(&mut self, kind: Disturbance, period: RangeInclusive<Duration>) {
         self.0.push((kind, period));
+    }
+
+    pub(super) fn forget(&mut self, kind: Disturbance) {
+        self.0.retain(|(noted, _)| *noted != kind);
     }
 
     /// Whether a disturbance of this kind overlaps `period`.

@@ -171,6 +171,12 @@ impl KeyRecord {
             && self.resumed_at.is_none_or(|time| time <= began && self.horizon(began, freshness).is_some())
     }
 
+    /// Returns when the last put of one of `versions` began, or zero if all are older than the checkpoint.
+    pub(super) fn last_put_at(&self, versions: &Versions) -> Duration {
+        let puts = self.possible_writes().filter(|it| it.version.is_some_and(|it| versions.contains(&it)));
+        puts.map(|put| put.read_at).max().unwrap_or_default()
+    }
+
     /// Whether an update has overlapped the last delete before a read that `began` then, or a later delete.
     pub(super) fn has_raced_delete(&self, began: Duration) -> bool {
         let deletes = || self.possible_writes().filter(|write| write.version.is_none());

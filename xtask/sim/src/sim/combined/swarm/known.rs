@@ -6,7 +6,7 @@
 use crate::sim::combined::{
     disturbances::Disturbance,
     ledger::Key,
-    site::{CheckResult, DETECTION, Run, Site},
+    site::{CheckResult, Run, Site},
     swarm::Knob,
     workloads::Profile,
 };
@@ -30,46 +30,7 @@ pub(crate) struct Evidence {
     pub(crate) since: Duration,
 }
 
-/// The ways in which the ledger reports that a response has missed a write.
-const STALE: &[&str] = &[
-    "lacks an acknowledged write",
-    "has a version that was replaced",
-    "is left out despite a matching version",
-    "is included without a matching version",
-    "although nobody has written the key",
-];
-
 pub(super) static KNOWN_FAILURES: &[KnownFailure] = &[
-    // The new owners are a quorum before they have the keys.
-    KnownFailure {
-        name: "raised-n-val-hides-writes",
-        symptoms: STALE,
-        has_cause: |run, it| was_recent(run, Disturbance::RaisedNVal(it.bucket), it),
-    },
-    // The remaining owners serve alone, although a write's quorum has left them out.
-    KnownFailure {
-        name: "lowered-n-val-hides-writes",
-        symptoms: STALE,
-        has_cause: |run, it| was_recent(run, Disturbance::LoweredNVal(it.bucket), it),
-    },
-    // Rows keep the `n_val` with which they were written, and the hash trees of the further slots leave them out.
-    KnownFailure {
-        name: "changed-n-val-is-never-repaired",
-        symptoms: &["have replicas with a former n_val"],
-        has_cause: |run, _| run.scenario.swarm.changes_n_val(),
-    },
-    // No status knows of the copy.
-    KnownFailure {
-        name: "raised-n-val-is-not-reported",
-        symptoms: &["nothing moves, although keys may lack replicas"],
-        has_cause: |_, _| true,
-    },
-    // The coordinator checks the condition again, on its own replica.
-    KnownFailure {
-        name: "create-is-refused-for-a-deleted-key",
-        symptoms: &["a create is refused, although the key was deleted"],
-        has_cause: |_, _| true,
-    },
     // An owner that the delete has not reached stores its old share under a new dot.
     KnownFailure {
         name: "deleted-counter-returns",
@@ -127,7 +88,10 @@ pub(super) static KNOWN_FAILURES: &[KnownFailure] = &[
     KnownFailure {
         name: "vnode-replicas-stay-different",
         symptoms: &["the vnodes of group"],
-        has_cause: |run, _| !run.scenario.swarm.contract().is_faultless,
+        has_cause: |run, it| {
+            let faults = [Disturbance::Outage, Disturbance::Pause];
+            faults.into_iter().any(|fault| run.was_disturbed(fault, it.since..=run.control.elapsed()))
+        },
     },
 ];
 
@@ -154,9 +118,4 @@ impl Site {
             _ => Err(violation),
         }
     }
-}
-
-/// Whether a disturbance overlaps a request, or has ended so recently that a node may not know yet.
-fn was_recent(run: &Run, disturbance: Disturbance, evidence: &Evidence) -> bool {
-    run.was_disturbed(disturbance, evidence.since.saturating_sub(DETECTION)..=run.control.elapsed())
 }

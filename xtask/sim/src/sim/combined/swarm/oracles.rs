@@ -65,7 +65,6 @@ impl Operator<'_> {
         let members = async {
             loop {
                 self.see_off_leavers();
-                self.note_n_val_changes();
                 self.control.sleep(WATCH_EVERY / 4).await;
             }
         };
@@ -112,27 +111,15 @@ impl Operator<'_> {
     }
 
     async fn check_redundancy(&self) -> CheckResult {
-        let repaired = self.repair().await;
-        let mut wanted = self.site.wanted_replicas().await?;
-        let former = self.site.keys_with_former_n_val(&wanted).await?;
-        let excuse = |problem| {
-            let violation = format!("the keys {former:?} have replicas with a former n_val, and {problem}");
-            self.site.excuse_if_known(violation, Evidence::default())
-        };
-
-        match repaired {
-            Err(problem) if former.is_empty() => return Err(problem),
-            Err(problem) => return excuse(problem),
-            // The owners of a tombstone collect it one after another.
-            Ok(()) if self.site.run.scenario.collects_tombstones => return Ok(()),
-            Ok(()) => self.judged(Oracle::Redundancy),
+        self.repair().await?;
+        // The owners of a tombstone collect it one after another.
+        if self.site.run.scenario.collects_tombstones {
+            return Ok(());
         }
 
-        let describe = |problem| format!("the repair has found all replicas equal, but {problem}");
-        let Err(problem) = self.site.compare_replicas(&wanted).await else { return Ok(()) };
-        wanted.retain(|key, _| !former.contains(key));
-        self.site.compare_replicas(&wanted).await.map_err(describe)?;
-        excuse(describe(problem))
+        self.judged(Oracle::Redundancy);
+        let compared = self.site.compare_replicas(&self.site.wanted_replicas().await?).await;
+        compared.map_err(|problem| format!("the repair has found all replicas equal, but {problem}"))
     }
 
     /// Does what `rondel repair now` does.
@@ -155,9 +142,15 @@ impl Operator<'_> {
     fn compare_vnodes(&self) -> CheckResult {
         self.judged(Oracle::VnodeRedundancy);
         for key in 0..KEYS {
-            let Err(violation) = self.site.run.groups.compare(key) else { continue };
-            self.site
-                .excuse_if_known(violation, Evidence { bucket: groups::NAME, key, since: self.now() })?;
+            let disputed = self.site.run.groups.disputed(key);
+            if disputed.is_empty() {
+                continue;
+            }
+
+            let since = self.site.ledger().keys.get(&(groups::NAME, key)).map(|it| it.last_put_at(&disputed));
+            let evidence = Evidence { bucket: groups::NAME, key, since: since.unwrap_or_default() };
+            let violation = format!("the vnodes of group {key} stay different in the members {disputed:?}");
+            self.site.excuse_if_known(violation, evidence)?;
 
             // The checkpoint then writes the group to all its owners.
             let mut ledger = self.site.ledger();
@@ -211,4 +204,5 @@ impl Operator<'_> {
 /// Whether the response of `/v1/transfers` says that nothing moves.
 pub(super) fn is_idle(transfers: &Value) -> bool {
     ["running", "waiting", "silent"].iter().all(|part| elements(&transfers[part]).is_empty())
+        && transfers["n_val_changes"].is_null()
 }

@@ -130,17 +130,14 @@ impl Handoff for Groups {
 }
 
 impl Replicas {
-    /// Checks that a group with members has them on three replicas, and that no replica differs.
-    pub(in crate::sim::combined) fn compare(&self, key: Key) -> CheckResult {
+    /// Returns the members of a group that some replica lacks, or that fewer than three have.
+    pub(in crate::sim::combined) fn disputed(&self, key: Key) -> Versions {
         let states = Vec::from_iter(self.0.lock().iter().filter_map(Weak::upgrade));
         let name = key.to_string().into_bytes();
         let held = Vec::from_iter(states.iter().filter_map(|state| state.lock().get(&name).map(versions_of)));
 
-        let is_absent = held.iter().all(Versions::is_empty);
-        if is_absent || held.len() >= 3 && held.iter().all(|versions| *versions == held[0]) {
-            return Ok(());
-        }
-        Err(format!("the vnodes of group {key} stay different: {held:?}"))
+        let is_everywhere = |version: &Version| held.len() >= 3 && held.iter().all(|it| it.contains(version));
+        held.iter().flatten().copied().filter(|version| !is_everywhere(version)).collect()
     }
 }
 

@@ -245,8 +245,9 @@ impl<'a> Operator<'a> {
         let Ok(report) = report else { return Ok(None) };
         if report.target != target.name {
             let is_told = report.warnings.iter().any(|warning| warning.contains(&target.name));
+            let state = if shelf.has(&target.name) { "existing" } else { "removed" };
             let violation =
-                format!("a rewind takes {} in place of the removed backup {}", report.target, target.name);
+                format!("a rewind takes {} in place of the {state} backup {}", report.target, target.name);
             return if is_told {
                 Ok(None)
             } else {

@@ -2,10 +2,9 @@
 
 use crate::sim::combined::{
     admin::AdminReply,
-    disturbances::Disturbance,
     site::{CheckResult, Site, eventually, failed, within},
     swarm::{
-        DataKind, Evidence,
+        DataKind,
         actions::Cost,
         operator::Operator,
         oracles::{Oracle, is_idle},
@@ -75,25 +74,6 @@ pub(crate) async fn of_workloads(site: &Site) -> CheckResult<BTreeMap<&'static s
 }
 
 impl Operator<'_> {
-    /// Notes the buckets whose replicas do not match their `n_val` yet, by what any node knows.
-    pub(crate) fn note_n_val_changes(&self) {
-        if !self.plan.changes_n_val() {
-            return;
-        }
-        for profile in self.site.run.workloads.iter().map(|workload| workload.profile()) {
-            let [is_short, has_surplus] = self.replica_changes(profile);
-            self.note_n_val_change(profile, is_short, has_surplus);
-        }
-    }
-
-    fn note_n_val_change(&self, profile: Profile, is_raised: bool, is_lowered: bool) {
-        let raised = is_raised.then_some(Disturbance::RaisedNVal(profile.name));
-        let lowered = is_lowered.then_some(Disturbance::LoweredNVal(profile.name));
-        for change in raised.into_iter().chain(lowered) {
-            self.site.run.note_disturbance(change, self.now()..=self.now());
-        }
-    }
-
     /// Returns whether some node knows that keys of a bucket may lack replicas, and whether they may have too many.
     fn replica_changes(&self, profile: Profile) -> [bool; 2] {
         let Some(bucket) = profile.bucket() else { return [false; 2] };
@@ -102,10 +82,10 @@ impl Operator<'_> {
 
         let nodes =
             Vec::from_iter(self.site.cluster.nodes().into_iter().filter_map(|node| self.site.running(node)));
-        let mut short = nodes.iter().flat_map(|node| node.kv.short_of_copies());
+        let mut props = nodes.iter().filter_map(|node| node.kv.buckets().props_to_read(&bucket).ok());
         let mut surplus = nodes.iter().flat_map(|node| node.kv.surplus_copies());
         [
-            short.any(|it| is_meant(&it.kind, it.bucket.as_ref())),
+            props.any(|(props, least_n_val)| props.is_moving() || least_n_val < props.n_val),
             surplus.any(|it| is_meant(&it.kind, it.bucket.as_ref())),
         ]
     }
@@ -120,24 +100,22 @@ impl Operator<'_> {
 
     /// Checks that `rondel transfers` does not call the cluster idle while keys wait for replicas.
     async fn check_copy_is_reported(&self, profile: Profile) -> CheckResult {
-        let is_short = || self.replica_changes(profile)[0];
+        // A node that is cut off can't know of a change, or of its end.
+        let bucket = bucket_of(profile)?;
+        let is_short = || {
+            let mut nodes = self.site.cluster.nodes().into_iter().map(|node| self.site.running(node));
+            nodes.all(|node| {
+                node.is_some_and(|node| node.kv.buckets().props(&bucket).is_ok_and(|it| it.is_moving()))
+            })
+        };
         if is_short() && self.get("/v1/transfers").await.is_ok_and(|it| is_idle(&it)) && is_short() {
-            let violation = format!("nothing moves, although keys may lack replicas in `{}`", profile.name);
-            return self.site.excuse_if_known(violation, Evidence::default());
+            return Err(format!("nothing moves, although keys may lack replicas in `{}`", profile.name));
         }
         Ok(())
     }
 
     /// Sets a property of a workload's own type, or else of its bucket. Returns whether the cluster has accepted that.
     async fn set_property(&self, profile: Profile, name: &str, value: &Value) -> CheckResult<bool> {
-        // A client may meet the change before the operator's next look.
-        if name == "n_val" {
-            let n_val = value.as_u64().unwrap_or_default();
-            let current = self.site.first_node().await?.kv.buckets().props(&bucket_of(profile)?);
-            let current = u64::from(current.map_err(failed("reading properties"))?.n_val);
-            self.note_n_val_change(profile, n_val > current, n_val < current);
-        }
-
         let props = json!({ name: value });
         if profile.data == DataKind::Typed {
             let body = json!({ "name": profile.bucket_type, "props": props });
