@@ -661,6 +661,17 @@ tests:
           - { labels: '{alertname="RondelDataMissing"}', value: 1 }
           - { labels: '{alertname="RondelMayBeCopy"}', value: 1 }
 
+  - name: a change of n_val ends soon, and a later one does not
+    interval: 1m
+    input_series:
+      - { series: 'rondel_core_replica_moves{job="rondel", instance="a"}', values: 1x30 0x9 2x70 }
+    promql_expr_test:
+      - expr: ALERTS{alertname="RondelNValChangeSlow", alertstate="firing"}
+        eval_time: 90m
+      - expr: count by (alertname) (ALERTS{alertname="RondelNValChangeSlow", alertstate="firing"})
+        eval_time: 105m
+        exp_samples: [{ labels: '{alertname="RondelNValChangeSlow"}', value: 1 }]
+
   - name: a member is replaced
     interval: 1m
     input_series:

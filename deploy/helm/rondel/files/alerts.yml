@@ -112,6 +112,15 @@ groups:
           description: "{{ $labels.instance }} has yet to fill {{ $value }} slots of a lost store."
           runbook: docs/operating/health.md#slots-are-unfilled
 
+      - alert: RondelNValChangeSlow
+        expr: max by (job) (rondel_core_replica_moves) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: Keys may have only their former replicas, and writes wait for more replicas than usual.
+          description: "{{ $value }} changes of n_val in {{ $labels.job }} have not ended."
+          runbook: docs/using/bucket-types.md#changing-n_val
+
       - alert: RondelMajorityDown
         expr: |
           max by (job) (

@@ -17,7 +17,7 @@ const TRANSFERS_SHOWN_MAX = 100;
 export function transfersPage(visit) {
   const content = (/** @type {Status} */ status) => [
     panel(
-      ["Ownership handoff", "slots that move after a membership change"],
+      ["Ownership handoff", "replicas that move after a change of members or of n_val"],
       loaded(visit.load("v1/transfers", { everyMs: LIVE_MS }), transfers =>
         ownershipHandoff(status, transfers, loadRing(visit, status).data?.partitions ?? []),
       ),
@@ -37,7 +37,7 @@ export function transfersPage(visit) {
  * @param {Routes["v1/transfers"]} transfers
  * @param {Slot[][]} partitions
  */
-function ownershipHandoff(status, { running, silent }, partitions) {
+function ownershipHandoff(status, { running, silent, n_val_changes }, partitions) {
   const marks = new Marks(status);
   const progress = receivers(partitions).map(([node, { owned, planned }]) => [
     marks.link(node),
@@ -60,7 +60,18 @@ function ownershipHandoff(status, { running, silent }, partitions) {
     progress.length > 0 && table(["Receiver", "Progress", "#Slots"], progress),
     rows.length > 0 && table(["Slot", "From", "To", "Compared", "#Moved"], rows),
     running.length > rows.length && h("p.quiet", `And ${figure(running.length - rows.length)} more.`),
+    n_val_changes && nValChanges(n_val_changes),
     missingNodes(silent.filter(name => !isDown(status, name))),
+  ];
+}
+
+/** @param {NValChanges} pending */
+function nValChanges({ count, changes, waits_for }) {
+  const rows = changes.map(({ subject, from, to }) => [subject, figure(from), figure(to)]);
+  return [
+    table(["Change of n_val", "#From", "#To"], rows),
+    count > rows.length && h("p.quiet", `And ${figure(count - rows.length)} more.`),
+    h("p.quiet", `Waiting for ${waits_for}.`),
   ];
 }
 

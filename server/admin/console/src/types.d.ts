@@ -17,7 +17,7 @@ interface Routes {
   "v1/history": { nodes: Record<string, NodeHistory> };
   "v1/cluster": { members: { name: string; status: string; capacity: number }[]; staged: Record<string, Json>[] };
   "v1/ring": { partitions: Slot[][] };
-  "v1/transfers": { running: Transfer[]; silent: string[] };
+  "v1/transfers": { running: Transfer[]; silent: string[]; n_val_changes?: NValChanges };
   "v1/staleness": Staleness;
   "v1/top": Top;
   "v1/log/slow": { requests: SlowRequest[]; missing: string[] };
@@ -160,6 +160,11 @@ interface Transfer {
   to: string;
   bytes: number;
   done: number;
+}
+interface NValChanges {
+  count: number;
+  changes: { subject: string; from: number; to: number }[];
+  waits_for: string;
 }
 interface Staleness {
   n: number;

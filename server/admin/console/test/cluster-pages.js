@@ -75,6 +75,19 @@ describe("the cluster's pages", () => {
   );
 
   it(
+    "show a change of n_val, and what it waits for",
+    withPage(async page => {
+      const changes = [{ subject: "bucket <b>orders", from: 1, to: 3 }];
+      const n_val_changes = { count: 1, changes, waits_for: "members that are down: node2" };
+      await stub(page, "v1/transfers", () => ({ running: [], silent: [], n_val_changes }));
+
+      await open(page, "#/transfers");
+      await shows(page, "tr", /bucket <b>orders.*1.*3/);
+      await shows(page, "p", /Waiting for members that are down: node2/);
+    }),
+  );
+
+  it(
     "show a slow request's cause, and its key as text",
     withPage(async page => {
       const times = { elapsed_ms: 812, queue_ms: 0, error: null };
