@@ -195,6 +195,7 @@ pub(super) static ACTIONS: &[Action] = {
         // Properties.
         property("n_val", &["1", "1", "2", "4"])
             .cost(Replicas)
+            .needs(DataKind::OBJECTS_AND_CRDTS)
             .routes(&["/v1/bucket-types/update"])
             .weight(10),
         property("r", QUORUMS).cost(Quorums),

@@ -51,6 +51,9 @@ pub(crate) enum DataKind {
 impl DataKind {
     /// The objects whose bucket may get any property.
     pub(crate) const ORDINARY_OBJECTS: &[Self] = &[Self::Objects, Self::Lww, Self::Typed, Self::Search];
+    /// The data whose bucket may get another `n_val`.
+    pub(super) const OBJECTS_AND_CRDTS: &[Self] =
+        &[Self::Objects, Self::Lww, Self::Typed, Self::Search, Self::Maps, Self::Sets];
     /// The ledger's workloads that backups have.
     pub(super) const SAVED: &[Self] = &[
         Self::Objects,
