@@ -3,7 +3,13 @@
 use crate::test_build::{self, Artifacts, Scope};
 use anyhow::Context;
 use clap::Args;
-use std::{env, ffi::OsString, os::unix::process::CommandExt, process::Command};
+use std::{
+    env,
+    ffi::OsString,
+    os::unix::process::CommandExt,
+    path::{Path, PathBuf},
+    process::Command,
+};
 use xtask::cargo::{cargo, root, run};
 
 /// Arguments that the task's own program parses, `--help` included.
@@ -14,19 +20,31 @@ pub(crate) struct ForwardedArgs {
     words: Vec<OsString>,
 }
 
+impl ForwardedArgs {
+    pub(crate) fn words(&self) -> &[OsString] {
+        &self.words
+    }
+}
+
 /// Runs a task of `xtask-sim`, compiled as part of the test build.
 pub(crate) fn to_sim(task: &str, arguments: &ForwardedArgs) -> anyhow::Result<()> {
+    let mut command = Command::new(build_sim(None)?);
+    command.arg(task);
+    replace_process(command, arguments)
+}
+
+/// Builds `xtask-sim` as part of the test build, and returns its path.
+pub(crate) fn build_sim(workspace_wrapper: Option<&Path>) -> anyhow::Result<PathBuf> {
     // Cargo builds a package's program for its integration tests. Selecting the package alone would change the
     // features of its dependencies, and compile them a second time.
     let build = || -> anyhow::Result<Command> {
         let mut command = test_build::cargo_test(Scope::FirstTier)?;
         command.args(["--test", "messages", "--no-run"]);
+        command.envs(workspace_wrapper.map(|wrapper| ("RUSTC_WORKSPACE_WRAPPER", wrapper)));
         Ok(command)
     };
     run(build()?)?;
-    let mut command = Command::new(Artifacts::of(build()?)?.program("xtask-sim")?);
-    command.arg(task);
-    replace_process(command, arguments)
+    Ok(Artifacts::of(build()?)?.program("xtask-sim")?.to_owned())
 }
 
 /// Runs a task of `xtask-bench`.

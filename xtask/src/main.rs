@@ -17,6 +17,7 @@ mod histories;
 mod interface;
 mod mutants;
 mod outside;
+mod reach;
 mod runner;
 mod seeds;
 mod slow_tests;
@@ -64,6 +65,8 @@ enum Task {
     Outside(outside::Options),
     /// Simulate clusters of the key-value store under faults
     Sim(ForwardedArgs),
+    /// Run `sim` with these arguments, and list the functions of the kernel, kv and dt that no seed has run
+    Reach(ForwardedArgs),
     /// Plant the bugs of xtask/mutants in a copy of the tree, and check that the simulator finds each
     Mutants(mutants::Options),
     /// Fuzz the decoders and a running node
@@ -105,6 +108,7 @@ fn main() -> ExitCode {
         Task::Dist(options) => dist::run(&options),
         Task::Outside(options) => outside::run(&options),
         Task::Sim(arguments) => forward::to_sim("sim", &arguments),
+        Task::Reach(arguments) => reach::run(&arguments),
         Task::Mutants(options) => mutants::run(&options),
         Task::Fuzz(arguments) => forward::to_sim("fuzz", &arguments),
         Task::Bench(arguments) => forward::to_bench("bench", &arguments),
