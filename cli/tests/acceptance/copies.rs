@@ -43,7 +43,7 @@ fn what_is_stored_gets_more_copies_when_n_val_is_raised() {
     assert!(keys("").all(|key| http.get(&key).status == 200), "nothing is missed meanwhile");
     let admin = dev.address("node3", "admin");
     let transfers = rondel(["transfers", "--admin", &admin]).ok();
-    assert!(transfers.contains("bucket type counters goes from 1 to 3 replicas"), "{transfers}");
+    assert!(transfers.contains("bucket type counters goes from n_val 1 to 3"), "{transfers}");
     let are_made = || is_told(&dev, MADE, "few") && is_told(&dev, MADE, "counters");
     eventually("copies of all objects", || are_made().then_some(()));
     dev.steer("kill", "node1").ok();

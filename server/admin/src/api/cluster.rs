@@ -265,8 +265,8 @@ impl std::fmt::Display for NValChange {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { subject, from, to } = self;
         match from == to {
-            true => write!(out, "{subject} is completing its change to {to} replicas"),
-            false => write!(out, "{subject} goes from {from} to {to} replicas"),
+            true => write!(out, "{subject} is completing its change to n_val {to}"),
+            false => write!(out, "{subject} goes from n_val {from} to {to}"),
         }
     }
 }
