@@ -215,8 +215,8 @@ impl Node {
         let topology = self.shared.topology().filter(|topology| topology.registers().is_some());
         let Some(topology) = topology else { return RegisterStatus::default() };
         let (unavailable, missing) = self.unavailable_partitions(&topology);
-        let (rebuilding, lost) =
-            (self.lost_partitions(&topology), self.shared.registers.repairs.lost_majorities());
+        let rebuilding = self.lost_partitions(&topology);
+        let lost = self.shared.registers.repairs.lost_majorities();
         RegisterStatus { is_enabled: true, unavailable, missing, rebuilding, lost }
     }
 

@@ -151,7 +151,7 @@ impl Mover {
         *self.wait.insert(running.unwrap_or(Wait { attempt: attempt.id, stage, since, acted_at: None }))
     }
 
-    /// Returns whether the rows are raised for good. A first pass lets the copy begin, although earlier requests may still write.
+    /// Returns whether this was the final pass. A first pass lets the copy begin, although earlier requests may still write.
     async fn raise_rows(&mut self, topology: &Topology, wait: Wait) -> Result<bool, Failure> {
         let shared = &self.node.shared;
         let now = shared.env.now();

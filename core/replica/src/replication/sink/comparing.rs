@@ -178,7 +178,8 @@ impl LinkSink {
         of: &[CellRange],
     ) -> Result<(Differing, bool), Failure> {
         let shared = self.other.shared.clone();
-        let (code, layout) = (shared.master.services[service].code, layout_of(&shared, service));
+        let code = shared.master.services[service].code;
+        let layout = layout_of(&shared, service);
         let ours = sums(&shared, topology, service, of);
         let known = hash_of(&ours);
         let question = LinkQuestion::Sums { service: code, layout, of: of.to_vec(), known };
@@ -188,7 +189,8 @@ impl LinkSink {
             _ => return Err(unexpected_reply()),
         };
         self.memory.lock().has_differed = true;
-        let (mut differing, mut unknown) = (Vec::new(), false);
+        let mut differing = Vec::new();
+        let mut unknown = false;
         for ((range, theirs), ours) in of.iter().zip(theirs).zip(ours) {
             match (ours, theirs) {
                 (Some(ours), Some(theirs)) if ours == theirs => {}
@@ -208,7 +210,8 @@ fn pieces(
 ) -> (BTreeMap<u16, Vec<CellRange>>, Option<String>) {
     let here = topology.placement().bits.get();
     let bits = here.max(map.bits).clamp(PIECE_BITS_MIN, CELL_BITS - 1);
-    let (mut pieces, mut error) = (BTreeMap::<u16, Vec<CellRange>>::new(), None);
+    let mut pieces = BTreeMap::<u16, Vec<CellRange>>::new();
+    let mut error = None;
     for piece in 0..1u16 << bits {
         let first = piece << (CELL_BITS - bits);
         let last = first | u16::MAX >> bits;

@@ -209,7 +209,8 @@ async fn own_rows(
     last: Position,
 ) -> Result<(Vec<u64>, Position), Failure> {
     let of = &shared.master.services[service];
-    let (table, after) = (items_table(of.code), None);
+    let table = items_table(of.code);
+    let after = None;
     let query = RangeQuery { table, first, last, after, rows_max: ROWS_MAX, bytes_max: BYTES_MAX };
     let slice = shared.store(of.storage).range(query).await;
     let slice = slice.map_err(|error| Failure::because(FailureCode::StoreFailed, error))?;

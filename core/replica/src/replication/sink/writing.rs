@@ -55,7 +55,8 @@ impl LinkSink {
         may_come: fn(Travels) -> bool,
         held: impl Fn(u64) -> bool,
     ) -> Result<Brought, Failure> {
-        let (shared, carries) = (&self.other.shared, self.scope.program());
+        let shared = &self.other.shared;
+        let carries = self.scope.program();
         // The remote cluster may have a different filter.
         rows.retain(|row| may_come(self.scope.of(shared.master.services[service].name, &row.key)));
         let bytes: u64 = rows.iter().map(|row| (row.key.len() + row.item.len()) as u64).sum();
