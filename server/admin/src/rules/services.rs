@@ -76,9 +76,9 @@ fn backup_old(vitals: &[&Vitals]) -> Option<Finding> {
 fn n_val_changing(vitals: &[&Vitals]) -> Option<Finding> {
     let pending = vitals.iter().find_map(|vitals| vitals.n_val_changes.as_ref())?;
     let first = pending.changes.first()?;
-    let (severity, remedy) = match pending.is_blocked {
-        true => (Warning, "start, upgrade or remove these members"),
-        false => (Note, "wait with `rondel transfers --wait`"),
+    let (rule, remedy) = match pending.is_blocked {
+        true => ((Warning, "n-val-changing"), "start, upgrade or remove these members"),
+        false => ((Note, "n-val-changing"), "wait with `rondel transfers --wait`"),
     };
     let what = match pending.count {
         1 => first.to_string(),
@@ -86,7 +86,7 @@ fn n_val_changing(vitals: &[&Vitals]) -> Option<Finding> {
     };
     let why =
         format!("Keys may have only their former replicas. The change waits for {}.", pending.waits_for);
-    Some(Finding::new((severity, "n-val-changing"), what, why, remedy))
+    Some(Finding::new(rule, what, why, remedy))
 }
 
 fn jobs_fail(vitals: &[&Vitals]) -> Option<Finding> {
