@@ -215,9 +215,9 @@ mod tests {
                 [
                     "rondel_replica::anti_entropy::exchange",
                     "rondel_replica::anti_entropy::compare",
-                    "rondel_replica::gc::tombstones::answering",
-                    "rondel_replica::gc::pruning",
-                    "rondel_replica::gc::stale_replica",
+                    "rondel_core::gc::tombstones::answering",
+                    "rondel_core::gc::pruning",
+                    "rondel_core::gc::stale_replica",
                     "rondel_replica::replication::live",
                     "rondel_core::maintenance::timers",
                     "rondel_replica::reindex",
@@ -287,7 +287,7 @@ mod tests {
     #[test]
     fn the_more_specific_directive_wins_whichever_path_it_names() {
         let shown = |filter: &str| {
-            shown!(filter, ["rondel_replica::gc::tombstones", "rondel_replica::replication::live"])
+            shown!(filter, ["rondel_core::gc::tombstones", "rondel_replica::replication::live"])
         };
         assert_eq!(shown("rondel_core::handoff::links=info,rondel_core::handoff=debug"), [true, false]);
         assert_eq!(shown("rondel_core::handoff=debug,rondel_core::gc=info"), [false, true]);

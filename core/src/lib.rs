@@ -146,6 +146,7 @@ pub mod cause;
 pub mod courier;
 pub mod entity;
 pub mod feed;
+mod gc;
 mod handler;
 mod later;
 pub mod lease;
@@ -178,7 +179,7 @@ pub use rondel_proto::{self as proto, Mergeable, entity, message, table, vnode, 
 #[doc(hidden)]
 pub use rondel_replica::metrics;
 use rondel_replica::{
-    anti_entropy, dispatch, gc, handoff, origin, overload, reindex, replication, table_pages, thread_safe,
+    anti_entropy, dispatch, handoff, origin, overload, reindex, replication, table_pages, thread_safe,
     worker_names,
 };
 #[doc(inline)]

@@ -9,6 +9,8 @@ const CORE_ALIASES: &[(&str, &str)] = &[
     ("rondel_core::handoff::forgetting", "rondel_core::gc::pruning"),
     ("rondel_core::handoff::returning", "rondel_core::gc::stale_replica"),
     ("rondel_core::handoff::links", "rondel_core::replication"),
+    ("rondel_core::handoff::links::agreeing", "rondel_core::gc::agreeing"),
+    ("rondel_core::replication::agreeing", "rondel_core::gc::agreeing"),
     ("rondel_core::handoff::waking", "rondel_core::maintenance::timers"),
     ("rondel_core::handoff::indexing", "rondel_core::maintenance::reindex"),
     ("rondel_core::handoff::renewing", "rondel_core::maintenance::migrate"),
@@ -38,7 +40,6 @@ const CORE_ALIASES: &[(&str, &str)] = &[
 const LAYER_ALIASES: &[(&str, &str)] = &[
     ("rondel_core::anti_entropy", "rondel_replica::anti_entropy"),
     ("rondel_core::dispatch", "rondel_replica::dispatch"),
-    ("rondel_core::gc", "rondel_replica::gc"),
     ("rondel_core::handoff", "rondel_replica::handoff"),
     ("rondel_core::maintenance::reindex", "rondel_replica::reindex"),
     ("rondel_core::replication", "rondel_replica::replication"),

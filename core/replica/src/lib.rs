@@ -20,8 +20,7 @@
 //! 4. `request/read.rs` and `request/write.rs`: Dynamo's coordinators, with read repair and sloppy quorums.
 //! 5. `handoff/hinted.rs` and `handoff/ownership.rs`: hinted handoff, and the transfer of slots.
 //! 6. `anti_entropy/`: the comparison of hash trees.
-//! 7. `gc/`: the collection of tombstones, and the pruning of version vectors.
-//! 8. `request/register/`, `replication/` and `reindex.rs`: CASPaxos rounds, links between clusters, and index upkeep.
+//! 7. `request/register/`, `replication/` and `reindex.rs`: CASPaxos rounds, links between clusters, and index upkeep.
 //!
 //! The tests that need whole nodes are in `rondel-core`, in `src/replica_tests/`.
 
@@ -32,8 +31,6 @@ pub mod anti_entropy;
 mod arrival;
 #[doc(hidden)]
 pub mod dispatch;
-#[doc(hidden)]
-pub mod gc;
 #[doc(hidden)]
 pub mod handoff;
 mod limits;

@@ -36,7 +36,7 @@ const CRATES: [(&str, Layers); 5] = [
             &["request", "local", "pipe"],
             &["table_pages"],
             &["handoff", "anti_entropy", "reindex"],
-            &["gc", "replication"],
+            &["replication"],
         ],
     ),
     (
@@ -44,7 +44,7 @@ const CRATES: [(&str, Layers); 5] = [
         &[
             &["mutant"],
             &["vnode", "later"],
-            &["handler", "maintenance", "merge"],
+            &["gc", "handler", "maintenance", "merge"],
             // A node starts these services, and each of them adds methods to the node's handle.
             &[
                 "node",
@@ -65,8 +65,10 @@ const CRATES: [(&str, Layers); 5] = [
 ];
 
 /// The files that hold state for a later layer in a node's shared state, and so name that layer's types.
-const HOLDERS: [(&str, &str); 2] =
-    [("core/replica/src/dispatch/registers.rs", "request"), ("core/replica/src/dispatch/stages.rs", "local")];
+const HOLDERS: [(&str, &str); 2] = [
+    ("core/replica/src/dispatch/registers/mod.rs", "request"),
+    ("core/replica/src/dispatch/stages.rs", "local"),
+];
 
 /// Finds the uses of a later layer, and a module that is in no layer.
 pub(super) fn check_order(source: &Source) -> Vec<Finding> {
@@ -158,15 +160,18 @@ mod tests {
 
     #[test]
     fn each_form_of_path_to_a_later_layer_is_found() {
-        assert_eq!(violations("request/read.rs", "use crate::{vnode::{A, B}, gc::C, handoff};"), 2);
-        assert_eq!(violations("request/read.rs", "fn f() { crate::gc::collect(); }"), 1);
-        assert_eq!(violations("request/mod.rs", "use super::gc;"), 1);
+        assert_eq!(violations("request/read.rs", "use crate::{vnode::{A, B}, reindex::C, handoff};"), 2);
+        assert_eq!(violations("request/read.rs", "fn f() { crate::reindex::collect(); }"), 1);
+        assert_eq!(violations("request/mod.rs", "use super::reindex;"), 1);
     }
 
     #[test]
     fn a_namesake_of_a_later_layer_and_the_same_layer_are_allowed() {
-        assert_eq!(violations("request/read.rs", "use super::gc; use crate::{vnode::{gc, handoff}};"), 0);
-        assert_eq!(violations("gc/mod.rs", "use crate::{replication::Links, request::Service};"), 0);
+        assert_eq!(
+            violations("request/read.rs", "use super::reindex; use crate::{vnode::{reindex, handoff}};"),
+            0
+        );
+        assert_eq!(violations("reindex.rs", "use crate::{handoff::Hints, request::Service};"), 0);
     }
 
     #[test]

@@ -49,7 +49,7 @@ const DEADLINE: Duration = Duration::from_secs(20);
 const PAUSES_WITHIN: Duration = Duration::from_secs(2);
 
 /// A cursor between two rows.
-pub(crate) type RowPlace = (Position, Bytes);
+pub type RowPlace = (Position, Bytes);
 
 /// The node to query, and the mask of its slots. The mask is 0 for a node that is queried as a fallback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -147,7 +147,7 @@ async fn without_held(
 
 /// Returns the indexes of the `digests` that the source does not hold durably. The digests are those of this node's
 /// rows between `after` and `upto`.
-pub(crate) async fn missing_there(
+pub async fn missing_there(
     shared: &Arc<Shared>,
     topology: &Topology,
     of: Source,

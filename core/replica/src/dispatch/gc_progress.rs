@@ -59,6 +59,14 @@ pub struct LongHistory {
     pub actors: usize,
 }
 
+impl LongHistory {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new(key: Bytes, actors: usize) -> Self {
+        Self { key, actors }
+    }
+}
+
 /// For each store, how often it has confirmed that it has nothing older than the items to collect.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[doc(hidden)]
@@ -72,7 +80,7 @@ impl Counts {
     }
 
     /// Whether any store has ever taken part.
-    pub(crate) fn is_any(&self) -> bool {
+    pub fn is_any(&self) -> bool {
         self.0.values().any(|count| *count > 0)
     }
 
@@ -170,7 +178,7 @@ impl GcProgress {
 
     /// Returns since when a partition has been at `ver`, and whether this `ver` is new. For a new or an outdated `ver`,
     /// the time is `now_ms`.
-    pub(crate) fn slots_since(&self, partition: Partition, ver: Ver, now_ms: u64) -> (u64, bool) {
+    pub fn slots_since(&self, partition: Partition, ver: Ver, now_ms: u64) -> (u64, bool) {
         let mut slots = self.slots.lock();
         match slots.get(&partition) {
             Some((known, since_ms)) if *known == ver => (*since_ms, false),
@@ -194,16 +202,16 @@ impl GcProgress {
         *self.others_at_gate.lock() = others;
     }
 
-    pub(crate) fn others_at_gate(&self) -> BTreeSet<NodeId> {
+    pub fn others_at_gate(&self) -> BTreeSet<NodeId> {
         self.others_at_gate.lock().clone()
     }
 
-    pub(crate) fn removed(&self, items: u64) {
+    pub fn removed(&self, items: u64) {
         self.removed.fetch_add(items, Relaxed);
     }
 
     /// Records the result of a pass: the items that are still due, and the members that block them.
-    pub(crate) fn pass_ends(&self, waiting: u64, held_up_by: Vec<NodeId>) {
+    pub fn pass_ends(&self, waiting: u64, held_up_by: Vec<NodeId>) {
         self.waiting.store(waiting, Relaxed);
         *self.held_up_by.lock() = held_up_by;
     }
@@ -212,7 +220,7 @@ impl GcProgress {
         self.longest_history.lock()
     }
 
-    pub(crate) fn set_kept(&self, kept: BTreeMap<String, u64>) {
+    pub fn set_kept(&self, kept: BTreeMap<String, u64>) {
         *self.kept.lock() = kept;
     }
 

@@ -43,12 +43,12 @@ pub struct LinkAgree {
     /// See [`JoinSecret::proof`].
     pub proof: [u8; 32],
     /// The clusters that the query already covers.
-    pub(crate) asked: Vec<Lineage>,
-    pub(crate) service: u32,
-    pub(crate) layout: u64,
+    pub asked: Vec<Lineage>,
+    pub service: u32,
+    pub layout: u64,
     /// Remove the items now: all these clusters have approved twice.
-    pub(crate) let_go: bool,
-    pub(crate) items: Vec<OverItem>,
+    pub let_go: bool,
+    pub items: Vec<OverItem>,
 }
 
 /// Asks a cluster that has offered a link whether its data can be merged with the requester's.
@@ -123,10 +123,10 @@ pub struct RowDigest {
 
 /// A deleted or expired item.
 #[wire(crate = rondel_proto, released = none)]
-pub(crate) struct OverItem {
+pub struct OverItem {
     /// The digest that every replica must have; 0 for a tombstone, which matches any tombstone.
-    pub(crate) digest: u64,
-    pub(crate) key: Vec<u8>,
+    pub digest: u64,
+    pub key: Vec<u8>,
 }
 
 #[wire(crate = rondel_proto, released = none)]

@@ -7,9 +7,8 @@
 //! replicated in real time ([`live`]).
 //!
 //! No progress is persisted: a missed write shows up as a difference in a later round. Tombstones and expired items are
-//! collected in all clusters together ([`agreeing`]).
+//! collected in all clusters together (`gc::agreeing` in `rondel-core`).
 
-pub mod agreeing;
 pub mod client;
 mod differences;
 pub mod live;

@@ -107,7 +107,7 @@ impl LinkSettings {
 
 /// A link to another cluster.
 pub struct ClusterLink {
-    pub(crate) name: String,
+    pub name: String,
     pub secret: JoinSecret,
     pub with: LinkedCluster,
     pub terms: LinkSettings,

@@ -45,7 +45,7 @@ impl Scope {
     }
 
     /// Returns how the link replicates a key.
-    pub(crate) fn of(&self, service: &str, key: &[u8]) -> Travels {
+    pub fn of(&self, service: &str, key: &[u8]) -> Travels {
         let has = |part: &String| self.carries.has(part, service, key);
         match self.carries.carries(service) && (self.only.is_empty() || self.only.iter().any(has)) {
             true => self.carries.travels(service, key),

@@ -51,7 +51,7 @@ pub fn service(shared: &Shared, code: u32, layout: u64) -> Result<usize, Failure
 }
 
 /// Returns the schema hash of a service's items.
-pub(super) fn layout_of(shared: &Shared, service: usize) -> u64 {
+pub fn layout_of(shared: &Shared, service: usize) -> u64 {
     let mut table = shared.master.services[service].table.iter();
     table.find(|listed| listed.id == core_message::ABSORB).map_or(0, |listed| listed.released)
 }

@@ -21,11 +21,11 @@ pub struct Fence {
 }
 
 impl Fence {
-    pub(crate) fn of(head: &Head) -> Self {
+    pub fn of(head: &Head) -> Self {
         Self { ver: head.ver, slots: head.slots }
     }
 
-    pub(crate) fn check(self, topology: &Topology, partition: Partition) -> Result<(), Failure> {
+    pub fn check(self, topology: &Topology, partition: Partition) -> Result<(), Failure> {
         if self.slots == 0 {
             return Ok(());
         }

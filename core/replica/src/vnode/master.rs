@@ -405,7 +405,7 @@ impl VnodeMaster {
     }
 
     /// Removes a hint if it is still the one that was delivered.
-    pub(crate) fn remove_hint(&self, removal: HintRemoval) {
+    pub fn remove_hint(&self, removal: HintRemoval) {
         let HintRemoval { service, partition, at, expected, deadline, reply } = removal;
         let op = Op::RemoveHint { expected };
         self.submit(Job::local((service, partition, at), op, deadline, reply));
@@ -421,7 +421,7 @@ impl VnodeMaster {
     }
 
     /// Removes an item, and quarantines it if `keep` is set.
-    pub(crate) fn set_aside(
+    pub fn set_aside(
         &self,
         service: usize,
         partition: Partition,
@@ -434,7 +434,7 @@ impl VnodeMaster {
     }
 
     /// Garbage-collects an item. See [`Op::Settle`].
-    pub(crate) fn settle(&self, settling: Settling) {
+    pub fn settle(&self, settling: Settling) {
         let Settling { service, partition, at, digest, age, fence, replicas, deadline, reply } = settling;
         let mut blockers = super::lane::job::hint_rows(&self.services[service], &at, replicas);
         blockers.extend(self.marks().keys_of(&at));
@@ -444,7 +444,7 @@ impl VnodeMaster {
     }
 
     /// Prunes an item's version vector up to these dots. See [`Op::Forget`].
-    pub(crate) fn forget(
+    pub fn forget(
         &self,
         (service, partition, fence): (usize, Partition, Fence),
         at: RowKey,
@@ -457,7 +457,7 @@ impl VnodeMaster {
     }
 
     /// Returns the candidates for version vector pruning.
-    pub(crate) fn histories(&self) -> &Histories {
+    pub fn histories(&self) -> &Histories {
         &self.context.histories
     }
 
@@ -502,26 +502,26 @@ pub struct RowRequest {
     pub reply: ReplyTo,
 }
 
-pub(crate) struct HintRemoval {
-    pub(crate) service: usize,
-    pub(crate) partition: Partition,
-    pub(crate) at: RowKey,
-    pub(crate) expected: Bytes,
-    pub(crate) deadline: Instant,
-    pub(crate) reply: ReplyTo,
+pub struct HintRemoval {
+    pub service: usize,
+    pub partition: Partition,
+    pub at: RowKey,
+    pub expected: Bytes,
+    pub deadline: Instant,
+    pub reply: ReplyTo,
 }
 
-pub(crate) struct Settling {
-    pub(crate) service: usize,
-    pub(crate) partition: Partition,
-    pub(crate) at: RowKey,
+pub struct Settling {
+    pub service: usize,
+    pub partition: Partition,
+    pub at: RowKey,
     /// The digest that all owners have reported holding for `age`.
-    pub(crate) digest: Digest,
-    pub(crate) age: Duration,
-    pub(crate) fence: Fence,
-    pub(crate) replicas: u8,
-    pub(crate) deadline: Instant,
-    pub(crate) reply: ReplyTo,
+    pub digest: Digest,
+    pub age: Duration,
+    pub fence: Fence,
+    pub replicas: u8,
+    pub deadline: Instant,
+    pub reply: ReplyTo,
 }
 
 pub(crate) struct StrayRemoval {

@@ -74,7 +74,7 @@ pub fn facts_table(code: u32) -> TableId {
     TableId(code | 4)
 }
 
-/// Quarantined items: see [`crate::gc::stale_replica`]. A value is N, followed by the item.
+/// Quarantined items: see `gc::stale_replica` in `rondel-core`. A value is N, followed by the item.
 pub fn quarantine_table(code: u32) -> TableId {
     TableId(code | 5)
 }
@@ -180,11 +180,11 @@ pub struct ErasedService {
     pub(crate) issued: Arc<IssuedFn>,
     pub layouts: ItemLayouts,
     /// Garbage-collects an item.
-    pub(crate) settled: Arc<SettledFn>,
+    pub settled: Arc<SettledFn>,
     /// Returns the dots that `forget` can prune from an item.
-    pub(crate) history: Arc<HistoryFn>,
-    pub(crate) forget: Arc<ForgetFn>,
-    pub(crate) folding: Option<ErasedFolding>,
+    pub history: Arc<HistoryFn>,
+    pub forget: Arc<ForgetFn>,
+    pub folding: Option<ErasedFolding>,
     /// Returns the length of a key's prefix.
     pub family: FamilyOf,
     /// The index function and the index version, if the service has an index.

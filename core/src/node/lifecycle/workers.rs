@@ -8,12 +8,13 @@ use crate::{
     anti_entropy::exchange,
     consensus::FORMAT_OF_DELIVERY,
     env::{TaskHandle, WorkerPanicError},
-    gc::{self, tombstones},
+    gc::tombstones,
     handoff::{hinted, memory, ownership, refill, stateful},
     maintenance::{expired, leases, timers},
     node::{Cluster, Node},
     reindex,
     request::missed,
+    request::register::collection,
     transaction::sweeper,
     worker_names as names,
 };
@@ -75,7 +76,7 @@ impl Node {
         if self.shared.master.register_services().next().is_some() {
             self.start_worker(names::SCHEMA_MIGRATION, Self::run_value_migration);
             self.start_worker(names::REGISTER_REBUILD, Self::run_register_rebuild);
-            self.start_worker(names::REGISTER_GC, |node| gc::registers::run(node.shared.clone()));
+            self.start_worker(names::REGISTER_GC, |node| collection::run(node.shared.clone()));
             self.start_worker(names::REGISTER_EXPIRY, |node| leases::run(node.shared.clone()));
             self.start_worker(names::INTENT_SWEEPER, |node| sweeper::run(node.shared.clone()));
             self.start_worker(names::INTENT_SWEEPER, |node| Cluster(node).run_record_generations());

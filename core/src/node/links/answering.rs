@@ -3,10 +3,11 @@
 use super::OFFERED_FOR;
 use crate::{
     consensus::PropertySet,
+    gc::agreeing,
     membership::token::JoinSecret,
     node::{ChangeError, Node},
     replication::{
-        agreeing, live,
+        live,
         message::{
             LinkAgree, LinkAgreed, LinkAnswer, LinkAsk, LinkAskMissed, LinkConfirm, LinkEndpoint, LinkFetch,
             LinkQuestion, hash_of,

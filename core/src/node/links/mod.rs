@@ -16,13 +16,13 @@ pub(super) use settings::ApplyLinkSettings;
 use super::{ChangeError, Cluster, Node, Operator, Properties};
 use crate::{
     consensus::PropertySet,
+    gc::agreeing::LinkConnections,
     membership::{
         JoinToken,
         token::{DOORS_MAX, JoinSecret, SeedMember, TokenError},
     },
     replication::{
         Carries, LinkPolicySlot,
-        agreeing::LinkConnections,
         client::LinkClient,
         message::{LinkAnswer, LinkEndpoint, LinkQuestion},
         record::{LinkRecord, LinkSettings, LinkedCluster, endpoints_of},

@@ -39,13 +39,13 @@ const WITH_LOSSES: u8 = 2;
 
 /// The range of a partition that a requester needs.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct SliceRange {
-    pub(crate) service: usize,
-    pub(crate) partition: Partition,
-    pub(crate) first: Position,
-    pub(crate) last: Position,
+pub struct SliceRange {
+    pub service: usize,
+    pub partition: Partition,
+    pub first: Position,
+    pub last: Position,
     /// The requester's lowest slot.
-    pub(crate) slot: u8,
+    pub slot: u8,
 }
 
 /// An item in transfer, with its position, key and n_val.
@@ -56,17 +56,17 @@ pub struct Copy {
     pub item: Bytes,
 }
 
-pub(crate) struct Slice {
-    pub(crate) copies: Vec<Copy>,
+pub struct Slice {
+    pub copies: Vec<Copy>,
     /// Where the next slice starts; `None` at the end.
-    pub(crate) next: Option<(Position, Bytes)>,
+    pub next: Option<(Position, Bytes)>,
     /// The keys that the source has lost in the whole range, and its corrupt rows in this slice. `None` if the source
     /// runs a release that does not report them.
-    pub(crate) lost: Option<Vec<Range<RowKey>>>,
+    pub lost: Option<Vec<Range<RowKey>>>,
 }
 
 /// Requests a slice from an owner.
-pub(crate) async fn ask(
+pub async fn ask(
     shared: &Arc<Shared>,
     topology: &Topology,
     of: Source,

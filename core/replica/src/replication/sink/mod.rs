@@ -13,7 +13,7 @@ mod large;
 mod writing;
 
 pub use comparing::is_ring;
-pub(crate) use writing::BROUGHT_WITHIN;
+pub use writing::BROUGHT_WITHIN;
 pub(super) use writing::Brought;
 
 use super::{

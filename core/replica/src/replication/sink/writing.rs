@@ -24,7 +24,7 @@ const WRITTEN_WITHIN: Duration = Duration::from_secs(10);
 const WRITTEN_AT_ONCE: usize = 64;
 /// A row that is not written this long after it was requested or confirmed is skipped until a later round, because all
 /// clusters may have collected it by then (`gc::tombstones`).
-pub(crate) const BROUGHT_WITHIN: Duration = Duration::from_secs(130);
+pub const BROUGHT_WITHIN: Duration = Duration::from_secs(130);
 
 /// The result of fetching some leaves.
 #[derive(Debug, Clone, Copy)]

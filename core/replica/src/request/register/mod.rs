@@ -5,6 +5,8 @@
 
 mod accept;
 mod batch;
+#[doc(hidden)]
+pub mod collection;
 mod coordinator;
 mod error;
 mod evaluation;

@@ -25,9 +25,9 @@ const FORGOTTEN_FOR: Duration = Duration::from_secs(120);
 
 /// The functions of a service that [folds](State::FOLDS).
 #[derive(Clone, Copy)]
-pub(crate) struct ErasedFolding {
+pub struct ErasedFolding {
     proposals: fn(&Bytes) -> Vec<Dot>,
-    pub(crate) is_folded_since: fn(&Bytes, &Bytes) -> bool,
+    pub is_folded_since: fn(&Bytes, &Bytes) -> bool,
 }
 
 impl ErasedFolding {
@@ -45,12 +45,12 @@ impl ErasedFolding {
 }
 
 impl ErasedService {
-    pub(crate) fn fold_proposals(&self, item: &Bytes) -> Vec<Dot> {
+    pub fn fold_proposals(&self, item: &Bytes) -> Vec<Dot> {
         self.folding.map(|folding| (folding.proposals)(item)).unwrap_or_default()
     }
 
     /// Returns all dots that a replica confirms for pruning or folding.
-    pub(crate) fn confirmable_dots(&self, item: &Bytes) -> BTreeSet<Dot> {
+    pub fn confirmable_dots(&self, item: &Bytes) -> BTreeSet<Dot> {
         (self.history)(item).into_iter().chain(self.fold_proposals(item)).collect()
     }
 }
@@ -64,7 +64,7 @@ pub struct Histories {
 
 impl Histories {
     /// Adds a newly written item to the candidates if its history is long.
-    pub(crate) fn note(&self, service: &ErasedService, at: &RowKey, item: &Bytes) {
+    pub fn note(&self, service: &ErasedService, at: &RowKey, item: &Bytes) {
         if (service.history)(item).is_empty() && service.fold_proposals(item).is_empty() {
             return;
         }
@@ -75,7 +75,7 @@ impl Histories {
     }
 
     /// Takes the candidates added since the last call, and expires old pruning records.
-    pub(crate) fn take_noted(&self, now: Instant) -> BTreeSet<RowKey> {
+    pub fn take_noted(&self, now: Instant) -> BTreeSet<RowKey> {
         let mut forgotten = self.forgotten.lock();
         forgotten.retain(|_, (then, _)| *then + FORGOTTEN_FOR > now);
         self.is_any_forgotten.store(!forgotten.is_empty(), Relaxed);

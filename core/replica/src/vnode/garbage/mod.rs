@@ -1,4 +1,4 @@
-//! The state that lanes keep for [garbage collection](crate::gc).
+//! The state that lanes keep for garbage collection.
 
 pub mod expiry;
 pub(super) mod histories;

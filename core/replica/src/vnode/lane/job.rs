@@ -219,6 +219,6 @@ impl Job {
 }
 
 /// Returns the keys of all possible hint rows for an item.
-pub(crate) fn hint_rows(service: &ErasedService, at: &RowKey, replicas: u8) -> Vec<RowKey> {
+pub fn hint_rows(service: &ErasedService, at: &RowKey, replicas: u8) -> Vec<RowKey> {
     (0..replicas).map(|slot| super::batch::hint_key(service.code, at, slot)).collect()
 }

@@ -71,7 +71,7 @@ impl Marks {
     }
 
     /// Whether a feed may still need to deliver an item, which must then not be garbage-collected.
-    pub(crate) async fn retain(&self, item: &RowKey) -> Result<bool, StoreError> {
+    pub async fn retain(&self, item: &RowKey) -> Result<bool, StoreError> {
         let keys = self.keys_of(item);
         if keys.is_empty() {
             return Ok(false);

@@ -28,7 +28,7 @@ impl Uptime {
 
     /// Returns whether `ms` is a plausible past reading of this clock. If not, the store has lost its uptime with a
     /// data file.
-    pub(crate) fn has_seen(&self, ms: u64) -> bool {
+    pub fn has_seen(&self, ms: u64) -> bool {
         ms <= self.now_ms().saturating_add(PUT_BACK_MAX_MS)
     }
 }

@@ -168,7 +168,7 @@ impl Forgetting {
                 continue;
             }
             if actors > self.longest.as_ref().map_or(REPORTED_ACTORS, |longest| longest.actors) {
-                self.longest = Some(LongHistory { key: at.key.clone(), actors });
+                self.longest = Some(LongHistory::new(at.key.clone(), actors));
             }
             if !may_fold(shared, pass.topology) {
                 proposals.clear();
@@ -254,7 +254,7 @@ impl Forgetting {
 }
 
 /// Whether no other cluster is expected to merge its replicas with those of this one.
-pub fn may_fold(shared: &Shared, topology: &Topology) -> bool {
+pub(crate) fn may_fold(shared: &Shared, topology: &Topology) -> bool {
     let is_long_ago = |ended_ms: u64| shared.env.passed_ms().saturating_sub(ended_ms) > millis(RELINK_PERIOD);
     linked(topology).is_empty() && topology.unlinked_ms().is_none_or(is_long_ago)
 }

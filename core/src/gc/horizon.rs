@@ -22,7 +22,7 @@ fn due_ms(shared: &Shared) -> u64 {
 }
 
 /// The horizon, in milliseconds since 1970; 0 if nothing was ever collected.
-pub fn current_ms(shared: &Shared) -> u64 {
+pub(crate) fn current_ms(shared: &Shared) -> u64 {
     // Earlier releases collected tombstones without recording a horizon.
     let latest_ms = shared.env.unix_ms().saturating_sub(millis(shared.gc.grace_period));
     let unrecorded = || if shared.gc.progress.counts().is_any() { latest_ms } else { 0 };

@@ -58,7 +58,7 @@ enum Cursor {
 }
 
 /// Checks all rows of this node, and returns how many were quarantined. Waits for owners that are down.
-pub async fn quarantine_stale_rows(shared: &Arc<Shared>) -> u64 {
+pub(crate) async fn quarantine_stale_rows(shared: &Arc<Shared>) -> u64 {
     let mut aside = 0;
     let services = shared.master.services.iter().enumerate();
     // Registers are rebuilt from a majority instead.
@@ -196,7 +196,7 @@ async fn rows(
 
 /// What to do with quarantined items.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum QuarantineAction {
+pub(crate) enum QuarantineAction {
     /// Leave them in quarantine.
     Keep,
     /// Merge them into the replicas.
@@ -207,7 +207,7 @@ pub enum QuarantineAction {
 
 /// Applies `what` to all quarantined items, and returns their number. `restore_register` writes back a register of a service,
 /// and returns whether it could. An item that can't be restored stays in quarantine, and is not counted.
-pub async fn process_quarantine<F: Future<Output = Result<bool, Failure>>>(
+pub(crate) async fn process_quarantine<F: Future<Output = Result<bool, Failure>>>(
     shared: &Arc<Shared>,
     what: QuarantineAction,
     restore_register: impl Fn(usize, Copy) -> F,
@@ -257,7 +257,7 @@ pub async fn process_quarantine<F: Future<Output = Result<bool, Failure>>>(
 }
 
 /// Returns whether an old replica must not be merged, because its owners have folded writes that it still holds singly.
-pub async fn is_folded_since(
+pub(crate) async fn is_folded_since(
     shared: &Arc<Shared>,
     topology: &Arc<Topology>,
     service: usize,
@@ -293,7 +293,7 @@ pub async fn is_folded_since(
 
 /// Merges a replica into the rows of all its owners. A node that is no owner has no hint that would deliver it, and
 /// can't store it at all if the partition does not list the node.
-pub async fn give_to_owners(
+pub(crate) async fn give_to_owners(
     shared: &Arc<Shared>,
     topology: &Topology,
     part: Part,

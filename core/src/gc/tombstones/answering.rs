@@ -37,7 +37,7 @@ const REMOVED_AT_ONCE: usize = 64;
 
 /// Serves a garbage collection request: reports for each item whether this node approves its removal, or has removed
 /// it.
-pub async fn serve(
+pub(crate) async fn serve(
     shared: &Arc<Shared>,
     topology: &Topology,
     service: usize,
@@ -222,7 +222,7 @@ async fn let_go(shared: &Arc<Shared>, topology: &Topology, service: usize, head:
 
 /// Counts a draining member's release like a query, and returns the new count. Collections no longer ask that member, so
 /// a copy of its store from before the release must pass the stale replica check.
-pub async fn count_release(shared: &Shared, me: StoreId) -> Result<u64, Failure> {
+pub(crate) async fn count_release(shared: &Shared, me: StoreId) -> Result<u64, Failure> {
     if !horizon::record(shared).await {
         return Err(Failure::because(
             FailureCode::NotReady,

@@ -17,16 +17,16 @@
 
 mod answering;
 
-pub use answering::{count_release, serve};
+pub(crate) use answering::{count_release, serve};
 
 use super::{
+    agreeing::{LinkConnections, PeerClusters},
     horizon,
     pruning::{self, Forgetting},
 };
 use crate::{
     dispatch::{Counts, Outgoing, Shared},
     membership::DataDir,
-    replication::agreeing::{LinkConnections, PeerClusters},
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::{Partition, REPLICAS_MAX},
     store::{
@@ -104,7 +104,7 @@ pub(crate) struct Due {
 pub(crate) const ANY_TOMBSTONE: Digest = Digest(0);
 
 /// Runs garbage collection for the lifetime of the node.
-pub async fn run(shared: Arc<Shared>, neighbours: Arc<LinkConnections>) {
+pub(crate) async fn run(shared: Arc<Shared>, neighbours: Arc<LinkConnections>) {
     let mut forgetting = Forgetting::resume(&shared).await;
     let every = (shared.gc.grace_period / LOOKS).clamp(LOOK_EVERY_MIN, LOOK_EVERY_MAX);
     let worker = shared.env.worker(worker_names::TOMBSTONE_GC);
@@ -536,12 +536,12 @@ async fn take_up_slots(shared: &Shared) {
 }
 
 /// Returns the rows that record how many queries each store has taken part in, as far as this node knows.
-pub fn counts_places(shared: &Shared) -> Vec<RowKey> {
+pub(crate) fn counts_places(shared: &Shared) -> Vec<RowKey> {
     DataDir::in_each_file(&*shared.durable, facts_table(0), b"removal counts")
 }
 
 /// Persists the counts: this store's own in every data file, and all of them in the first. Other stores know their own.
-pub fn keep_counts(shared: &Shared, me: StoreId, counts: &Counts) -> Result<Lsn, StoreError> {
+pub(crate) fn keep_counts(shared: &Shared, me: StoreId, counts: &Counts) -> Result<Lsn, StoreError> {
     let mut own = Counts::default();
     own.raise(me, counts.of(me));
     let values = iter::once(counts.to_bytes()).chain(iter::repeat(own.to_bytes()));
@@ -550,7 +550,7 @@ pub fn keep_counts(shared: &Shared, me: StoreId, counts: &Counts) -> Result<Lsn,
 }
 
 /// Applies `change` to the counts. If they changed, returns the log position at which that is durable.
-pub fn count(
+pub(crate) fn count(
     shared: &Shared,
     me: StoreId,
     change: impl FnOnce(&mut Counts),

@@ -5,18 +5,18 @@
 //! and forwards the query to its own linked clusters that it has not reached yet. The query thus covers all directly
 //! and indirectly linked clusters (the family), and a single unreachable one blocks collection.
 
-use super::{
-    LinkPolicySlot,
-    client::{LinkClient, unexpected_reply},
-    message::{LinkAgree, LinkAgreed, LinkEndpoint, OverItem},
-    record::{ClusterLink, LinkSettings, linked},
-    scope::Scope,
-    source,
-};
+use super::tombstones::{self, ANY_TOMBSTONE, ASK, Due, LET_GO};
 use crate::{
     dispatch::Shared,
-    gc::tombstones::{self, ANY_TOMBSTONE, ASK, Due, LET_GO},
     membership::token::JoinSecret,
+    replication::{
+        LinkPolicySlot,
+        client::{LinkClient, unexpected_reply},
+        message::{LinkAgree, LinkAgreed, LinkEndpoint, OverItem},
+        record::{ClusterLink, LinkSettings, linked},
+        scope::Scope,
+        source,
+    },
     reply::{Failure, FailureCode},
     store::{RowKey, cell_of},
     topology::Topology,
@@ -46,10 +46,10 @@ const FAMILY_MAX: usize = 64;
 
 /// Connections to linked clusters for garbage collection queries, by the hash of the link's secret.
 #[derive(Default)]
-pub struct LinkConnections {
+pub(crate) struct LinkConnections {
     others: Mutex<BTreeMap<[u8; 32], Arc<LinkClient>>>,
     /// The application's replication policy.
-    pub carries: LinkPolicySlot,
+    pub(crate) carries: LinkPolicySlot,
 }
 
 impl LinkConnections {
@@ -274,7 +274,7 @@ impl Neighbour {
 
 /// Serves a linked cluster's request to check or remove items, for this cluster and for linked ones that the request
 /// has not reached yet.
-pub async fn serve(
+pub(crate) async fn serve(
     shared: &Arc<Shared>,
     topology: &Arc<Topology>,
     neighbours: &LinkConnections,
