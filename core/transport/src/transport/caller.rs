@@ -545,10 +545,7 @@ impl Caller {
             }
         };
 
-        // A member gives up on a frame after a minute, but a non-member would let it fill a slow network for an hour.
-        if self.member() {
-            send.await;
-        } else if env.timeout_at(deadline, send).await.is_err() {
+        if env.timeout_at(deadline, send).await.is_err() {
             let _ = sender.reset(close::NORMAL.into());
         }
     }
