@@ -135,6 +135,21 @@ pub fn has_fetched_all(shared: &Shared, topology: &Topology, services: &[usize],
     pairs(topology, services).iter().all(is_complete)
 }
 
+/// Returns the ranges in which this node may not have fetched all that the live owners had at `since`, and asks for a round
+/// if there are any.
+pub(crate) fn uncompared_since(shared: &Shared, topology: &Topology, since: Instant) -> Arcs {
+    let comparisons = shared.anti_entropy.comparisons.all();
+    let is_complete =
+        |pair: &Pair| comparisons.get(&pair.key()).is_some_and(|it| it.complete_at >= Some(since));
+    let pairs = pairs(topology, &shared.master.mergeable(topology));
+
+    let ranges = uncompared(shared, topology, &pairs.into_iter().filter(is_complete).collect());
+    if !ranges.is_empty() {
+        shared.anti_entropy.comparisons.ask(None);
+    }
+    ranges
+}
+
 /// Returns the ranges in which this node owns slots and has not compared with every other owner that is up.
 fn uncompared(shared: &Shared, topology: &Topology, compared: &BTreeSet<Pair>) -> Arcs {
     let is_up = |pair: &Pair| shared.reach(shared.master.services[pair.service].code).up(pair.with);

@@ -6,9 +6,13 @@ use super::{
     scope::Scope,
 };
 use crate::{
-    anti_entropy::{compare::digest_of, exchange::comparable},
+    anti_entropy::{
+        compare::digest_of,
+        exchange::{comparable, uncompared_since},
+    },
     dispatch::Shared,
     reply::{Failure, FailureCode},
+    request::missed as hint_discovery,
     ring::{Arcs, Partition, REPLICAS_MAX},
     store::{
         CellSums, RowKey, StoreError, range_of_cell,
@@ -20,7 +24,7 @@ use crate::{
 };
 use rondel_proto::id::{NodeId, Position};
 use rustc_hash::FxHashSet;
-use std::time::Duration;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 /// Maximum rows per read, and bytes per reply.
 pub(super) const ROWS_MAX: usize = 4_096;
@@ -29,6 +33,8 @@ pub(super) const BYTES_MAX: usize = 1 << 20;
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Rows processed between yields.
 const ROWS_PER_TURN: usize = 32;
+/// The slots among which a write with the default `n_val` finds its quorum.
+const DEFAULT_QUORUM_SLOTS: usize = 3;
 
 /// What a reply does with a row of more than [`BYTES_MAX`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,12 +88,33 @@ pub fn map(shared: &Shared, topology: &Topology, settings: [u8; 32]) -> LinkMap 
 }
 
 /// Returns the ranges in which this node may lack writes that other owners have acknowledged.
-pub fn missed(shared: &Shared) -> Arcs {
-    // A node learns what it has missed only when it reaches the others again.
+pub async fn missed(shared: &Arc<Shared>, topology: &Topology) -> Arcs {
+    // A node that has just been cut off knows neither that nor what it has missed, so it asks the others.
+    let owned =
+        Vec::from_iter(topology.placement().written_by(topology.me()).map(|(partition, _)| partition));
+    let Ok(reports) = hint_discovery::ask_about(shared, topology, &owned).await else { return Arcs::ALL };
+
     let peers = shared.peers();
-    let down = peers.values().filter(|peer| !peer.up).count();
-    let is_cut_off = 2 * down > peers.len() + 1;
-    if is_cut_off { Arcs::ALL } else { shared.handoff.missed_writes.incomplete(shared.env.now()) }
+    let is_down = |node: &NodeId| peers.get(node).is_some_and(|peer| !peer.up);
+    if 2 * peers.keys().filter(|node| is_down(node)).count() > peers.len() + 1 {
+        return Arcs::ALL;
+    }
+
+    let mut missed = shared.handoff.missed_writes.incomplete(shared.env.now());
+    for partition in owned {
+        let slots = topology.slots(partition);
+        let owners = BTreeSet::from_iter(slots.owners(DEFAULT_QUORUM_SLOTS).map(|owner| owner.node));
+        let is_outvoted = 2 * owners.iter().filter(|node| is_down(node)).count() > owners.len();
+        if is_outvoted || reports.is_owed_here(shared.me, partition, &[]) {
+            missed.add(Arcs::of(partition));
+        }
+    }
+
+    // A member that is down can't report its hints, but the other owners have those writes.
+    if let Some(since) = peers.values().filter(|peer| !peer.up).filter_map(|peer| peer.down_since).max() {
+        missed.add(uncompared_since(shared, topology, since));
+    }
+    missed
 }
 
 /// Returns the hash of each range; `None` for a range that this node can't compare now.

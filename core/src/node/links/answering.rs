@@ -100,13 +100,14 @@ impl Node {
     }
 
     /// Tells a remote cluster where this node may lack writes.
-    pub(in crate::node) fn on_link_ask_missed(
+    pub(in crate::node) async fn on_link_ask_missed(
         self: &Arc<Self>,
         from: &PeerInfo,
         ask: &LinkAskMissed,
     ) -> Outcome {
         self.outbound_link(from, &ask.proof)?;
-        Ok(source::missed(&self.shared).encode())
+        let topology = self.shared.topology().ok_or_else(|| Failure::new(FailureCode::NotServing))?;
+        Ok(source::missed(&self.shared, &topology).await.encode())
     }
 
     /// Returns the name and the filter of the link whose secret the requester proves, if it sends data now.

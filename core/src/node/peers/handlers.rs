@@ -218,7 +218,7 @@ fn replication(table: &mut ControlTable) {
         .open_to_strangers(Port::Bulk);
     table
         .spawned::<LinkAskMissed, _>("link-missed", |node, from, body| async move {
-            node.on_link_ask_missed(&from, &owned(body)?)
+            node.on_link_ask_missed(&from, &owned(body)?).await
         })
         .open_to_strangers(Port::Bulk);
 }
