@@ -9,6 +9,9 @@ pub(super) const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// How long to wait for a disconnected replica to return or be marked down. It exceeds the failure detection time.
 pub(super) const LOST_MAX: Duration = Duration::from_secs(4);
 
+/// How long a write asks an overloaded owner again, if no other node can take its place. A flush ends most backlogs in this time.
+pub(super) const BUSY_MAX: Duration = Duration::from_millis(500);
+
 /// Returns whether a failure indicates a node that has stopped or is not ready yet.
 pub(crate) fn is_of_a_lost_node(failure: &Failure) -> bool {
     matches!(failure.code, FailureCode::Disconnected | FailureCode::Unreachable | FailureCode::NotServing)

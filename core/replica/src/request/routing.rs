@@ -8,7 +8,9 @@
 //! An update goes to no further node once its sender may have given up on it.
 
 use super::{
-    first_owner, meter,
+    first_owner,
+    loss::{BUSY_MAX, LOOK_EVERY},
+    meter,
     options::RequestError,
     write::{self, WriteSpec, Written},
 };
@@ -98,6 +100,7 @@ async fn ask_each(
     let mut index = 0;
     let weight = weight_of(body.len());
     let mut passed_on_at: Option<Instant> = None;
+    let mut busy_until = None;
     while let Some(&node) = nodes.get(index) {
         let outcome = if node == shared.me {
             run_here(shared, topology, spec.clone(), message, body.clone()).await
@@ -131,6 +134,17 @@ async fn ask_each(
         let now = shared.env.now();
         // While the first owner is up, the next one would run the update without seeing its latest writes.
         let is_busy = error == RequestError::Overloaded;
+        if spec.by_first_owner
+            && is_busy
+            && now + LOOK_EVERY < spec.deadline.min(*busy_until.get_or_insert(now + BUSY_MAX))
+            && shared.affords(&shared.overload.write_hedges, weight, Priority::High)
+        {
+            shared.env.sleep(LOOK_EVERY).await;
+            if spec.sender.check(&shared.env, shared.env.now()).is_ok() {
+                continue;
+            }
+        }
+
         // A request for the outcome of an update runs nothing, so it is safe to pass on.
         let go_on = next_may_help(&error, retry_elsewhere || spec.retry)
             && !(spec.by_first_owner && is_busy)

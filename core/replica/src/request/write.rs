@@ -18,7 +18,7 @@ mod deltas;
 mod hedge;
 
 use super::{
-    loss::{LOOK_EVERY, LOST_MAX, is_of_a_lost_node},
+    loss::{BUSY_MAX, LOOK_EVERY, LOST_MAX, is_of_a_lost_node},
     options::RequestError,
 };
 use crate::{
@@ -419,7 +419,9 @@ impl QuorumWrite {
             match self.tally.verdict() {
                 Verdict::Satisfied(_) if self.shared.has_withdrawn() => return Err(RequestError::Unknown),
                 Verdict::Satisfied(achieved) => return Ok(achieved),
-                Verdict::Impossible(unmet) if !self.may_find_others(unmet, &mut lost_until) => {
+                Verdict::Impossible(unmet)
+                    if !self.may_find_others(unmet, &mut lost_until) && !self.may_ask_again(unmet) =>
+                {
                     return Err(RequestError::unmet(unmet, std::mem::take(&mut self.failures)));
                 }
                 Verdict::Impossible(_) | Verdict::Waiting => {}

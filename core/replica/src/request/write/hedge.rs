@@ -3,7 +3,7 @@
 //! The slot gets a fallback while the hedge budget lasts. Beyond it the coordinator waits, and keeps the hint itself if the
 //! copy fails. A replica that is down or full has taken no copy, so its fallback needs no budget.
 
-use super::{QuorumWrite, Sent};
+use super::{BUSY_MAX, QuorumWrite, Sent};
 use crate::{
     dispatch::SizeClass,
     env::Priority,
@@ -97,6 +97,18 @@ impl QuorumWrite {
         if !is_replaced {
             self.stand_in_for(index);
         }
+    }
+
+    /// Returns whether an overloaded owner gets the write once more, since PW leaves no other choice.
+    pub(super) fn may_ask_again(&self, unmet: Unmet) -> bool {
+        let now = self.shared.env.now();
+        let are_only_busy = !self.failures.is_empty()
+            && self.failures.iter().all(|(_, failure)| failure.code == FailureCode::Overloaded);
+
+        matches!(unmet, Unmet::Owners { .. })
+            && are_only_busy
+            && self.sent.first().is_some_and(|first| now < first.at + BUSY_MAX)
+            && self.shared.affords(&self.shared.overload.write_hedges, self.weight(), Priority::High)
     }
 
     /// Gives the slots of a slow replica to their next fallbacks, and returns false if the budget forbids that.
