@@ -5,7 +5,7 @@ use crate::{
         Change, FORMAT_OF_DELIVERY, FORMAT_OF_TRANSACTIONS, PropertySet, TRANSACTIONS, TransactionSettings,
         UseRegisters,
     },
-    node::{ChangeError, Cluster},
+    node::{ChangeError, Cluster, REPLICAS_DEFAULT},
     transaction::NOT_ADDED,
     vnode::handle::service_code,
 };
@@ -42,7 +42,10 @@ impl Cluster {
         }
 
         let state = node.consensus.driver.state().await;
-        let n = state.topology.replicas;
+        // With more slots than members, one member would have enough of them to deny the records their majority.
+        let members = u8::try_from(state.topology.members.len()).unwrap_or(u8::MAX);
+        let n = state.topology.replicas.min(members.max(REPLICAS_DEFAULT));
+        let n = state.registers().unwrap_or_default().n_vals().fold(n, u8::max);
         node.all_have_persisted(state.epoch, OCCASION).await?;
         self.check_members_have(TRANSACTIONS, "transactions").await?;
         self.enable_registers(n).await?;
