@@ -6,9 +6,10 @@
 use super::{
     client::{Checked, Client},
     disturbances::Disturbance,
-    ledger::Semantics,
+    ledger::{Freshness, Semantics},
     site::{CheckResult, LIVENESS_MAX, Run, eventually, within},
-    workloads::{Failure, Receipt, Update},
+    swarm::DataKind,
+    workloads::{Failure, Reading, Receipt, Update},
 };
 use metrics::{
     Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit, atomics::AtomicU64,
@@ -84,11 +85,29 @@ impl Client<'_> {
             || self.site.record(self.workload, update.key, |record| record.writes_since(self.now()) == 0)
     }
 
-    /// Whether a linearizable write has no condition that its own effect makes false forever. After a lost reply, its retry
-    /// undoes a write that overlaps the call, so no other client may write the key meanwhile.
+    /// Whether a write has no condition that its own effect makes false forever. After a lost reply, its retry undoes a
+    /// write that overlaps the call, so no other client may write the key meanwhile.
     pub(super) fn may_apply_twice(&self, update: &Update) -> bool {
-        self.workload.profile().semantics == Semantics::Linearizable
-            && update.read.as_ref().is_none_or(|read| read.versions.is_empty())
+        match self.workload.profile().semantics {
+            Semantics::Linearizable => update.read.as_ref().is_none_or(|read| read.versions.is_empty()),
+            Semantics::Accumulating => update.is_delete_without_context(),
+            Semantics::Siblings | Semantics::LastWriteWins => false,
+        }
+    }
+
+    /// Lets the node read the CRDT that `update` deletes, if it must find what the client has read.
+    pub(super) fn drop_context_if_safe(&self, update: &mut Update) {
+        let is_delete_of_crdt = update.version.is_none()
+            && matches!(self.workload.profile().data, DataKind::Maps | DataKind::Sets);
+        let Some(read) = update.read.as_ref().filter(|_| is_delete_of_crdt) else { return };
+        let is_unchanged = self.site.record(self.workload, update.key, |record| {
+            record.covers(read.began, Freshness::Current) && record.writes_since(read.began) == 0
+        });
+
+        let plain = Update { read: Some(Reading { context: None, ..read.clone() }), ..update.clone() };
+        if is_unchanged && self.site.run.scenario.has_current_reads() && self.may_repeat(&plain) {
+            *update = plain;
+        }
     }
 
     /// Sends `update` until an attempt succeeds or finds a conflict, or the client gives up.
@@ -107,7 +126,9 @@ impl Client<'_> {
             let response = client.attempt(what, update.clone(), number, &mut rng).await?;
 
             // Only a retry that gets an answer keeps the earlier attempts from applying one after another.
-            let must_settle = is_repeated && self.may_apply_twice(&update);
+            let may_be_late =
+                update.is_delete_without_context() && matches!(response, Err(Failure::Unknown(_)));
+            let must_settle = (is_repeated || may_be_late) && self.may_apply_twice(&update);
             let has_failed = matches!(response, Err(Failure::Unknown(_) | Failure::Refused(_)));
             if !has_failed || number >= ATTEMPTS_MAX && !must_settle {
                 return Ok(CallOutcome { response, is_repeated });

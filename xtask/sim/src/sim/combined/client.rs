@@ -290,11 +290,15 @@ impl Client<'_> {
         Update { key, version, read, is_conditional: false, request_id: None }
     }
 
-    async fn write(&self, update: Update) -> Checked {
-        let Update { key, version, is_conditional, .. } = update;
+    pub(super) async fn until_writable(&self, key: Key) {
         while self.site.record(self.workload, key, |record| record.is_reserved || record.is_held) {
             self.site.run.control.sleep(RESERVATION_POLL).await;
         }
+    }
+
+    async fn write(&self, mut update: Update) -> Checked {
+        let Update { key, version, is_conditional, .. } = update;
+        self.until_writable(key).await;
 
         // A rewind may have brought a version back that the client has read, and the context does not cover that copy.
         let resumed_at = self.site.record(self.workload, key, |record| record.resumed_at);
@@ -302,14 +306,17 @@ impl Client<'_> {
             return Ok(Ok(()));
         }
 
+        self.drop_context_if_safe(&mut update);
         let may_repeat = self.may_repeat(&update);
         let reserves_key = may_repeat && self.may_apply_twice(&update);
         let request = register_request(&update);
         let began = self.now();
         let write = self.begin_write(&update);
         let read_at = write.read_at;
+        let running = self.operation(began, request, Outcome::Unknown);
         let (index, earlier_token) = self.site.record(self.workload, key, |record| {
             record.is_reserved = reserves_key;
+            record.running.extend(running.map(|operation| (record.writes.len(), operation)));
             record.writes.push(write);
             (record.writes.len() - 1, record.highest_token)
         });
@@ -335,8 +342,16 @@ impl Client<'_> {
             return Err(self.describe(&what, &format!("its fencing token {token} follows {earlier_token}")));
         }
 
+        // A touch changes the token that a condition names, but not the value that the history has.
+        let is_overtaken_by_touch = response == Err(Failure::Conflict)
+            && self.site.record(self.workload, key, |record| record.touches.has_any_since(read_at));
         for (request, outcome) in register_operations(request, &response) {
-            self.add_to_history(key, began, request, outcome);
+            self.add_to_history(
+                key,
+                began,
+                request,
+                if is_overtaken_by_touch { Outcome::Failed } else { outcome },
+            );
         }
         let outcome = match &response {
             Ok(_) => WriteOutcome::Acknowledged(self.now()),
@@ -346,6 +361,7 @@ impl Client<'_> {
         let is_abandoned = may_repeat && outcome == WriteOutcome::Unknown;
         self.site.record(self.workload, key, |record| {
             record.is_reserved &= !reserves_key;
+            record.running.remove(&index);
             record.highest_token = record.highest_token.max(token.unwrap_or(0));
             if outcome != WriteOutcome::Refused {
                 record.last_write_at = self.now();
@@ -397,7 +413,9 @@ impl Client<'_> {
     /// Checks that a key has conditions, and that a write besides the request's `own_writes` may have changed it `since`.
     fn check_conflict(&self, what: &str, key: Key, since: Duration, own_writes: usize) -> CheckResult {
         let has_rival = self.site.record(self.workload, key, |record| {
-            record.writes_since(since) > own_writes || !record.covers(since, Freshness::Current)
+            record.writes_since(since) > own_writes
+                || record.touches.has_any_since(since)
+                || !record.covers(since, Freshness::Current)
         });
         if has_rival && self.workload.profile().semantics == Semantics::Linearizable {
             Ok(())
@@ -448,21 +466,25 @@ impl Client<'_> {
     }
 
     fn add_to_history(&self, key: Key, invoked: Duration, request: Request, outcome: Outcome) {
-        if self.workload.profile().semantics == Semantics::Linearizable {
-            let operation = Operation {
-                client: self.node.number,
-                invoked,
-                completed: self.now(),
-                request,
-                ttl: None,
-                outcome,
-            };
-            self.site.record(self.workload, key, |record| {
-                if record.covers(invoked, Freshness::Current) {
-                    record.history.push(operation);
-                }
-            });
-        }
+        let operation = self.operation(invoked, request, outcome);
+        self.site.record(self.workload, key, |record| {
+            if record.covers(invoked, Freshness::Current) {
+                record.history.extend(operation);
+            }
+        });
+    }
+
+    /// Returns an operation that ends now, if the keys are linearizable.
+    fn operation(&self, invoked: Duration, request: Request, outcome: Outcome) -> Option<Operation> {
+        let operation = Operation {
+            client: self.node.number,
+            invoked,
+            completed: self.now(),
+            request,
+            ttl: None,
+            outcome,
+        };
+        (self.workload.profile().semantics == Semantics::Linearizable).then_some(operation)
     }
 
     pub(super) fn describe(&self, request: &str, result: &str) -> String {

@@ -3,7 +3,7 @@
 //! Each put writes a unique *version*, so the state of any key is a set of versions. A key's record begins at a
 //! *checkpoint*, at which its state was certain.
 
-use super::{bank::Books, loss::Loss, site::CheckResult};
+use super::{bank::Books, loss::Loss, site::CheckResult, touches::Touches};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -95,6 +95,9 @@ pub(super) struct KeyRecord {
     pub(super) writes: Vec<Write>,
     /// The reads and writes of a linearizable key.
     pub(super) history: Vec<Operation>,
+    /// The writes of a linearizable key that have no response yet, by their index in `writes`.
+    pub(super) running: BTreeMap<usize, Operation>,
+    pub(super) touches: Touches,
     /// The highest fencing token that a write has returned, also before the checkpoint.
     pub(super) highest_token: u64,
     /// When background clients began to race on the key, if they have since the checkpoint.
@@ -133,6 +136,8 @@ impl KeyRecord {
             checkpoint: Versions::new(),
             writes: Vec::new(),
             history: Vec::new(),
+            running: BTreeMap::new(),
+            touches: Touches::default(),
             highest_token: 0,
             contended_since: None,
             is_reserved: false,
@@ -153,6 +158,7 @@ impl KeyRecord {
         self.checkpoint = versions;
         self.writes.clear();
         self.history.clear();
+        self.touches.settle(&self.earlier_versions);
         self.contended_since = None;
         self.is_suspended = false;
         self.resumed_at = None;
@@ -201,8 +207,9 @@ impl KeyRecord {
         since: Duration,
         freshness: Freshness,
     ) -> CheckResult {
-        let may_have_changed =
-            self.writes_since(since) > 0 || self.possible_writes().any(|it| it.may_be_repeated);
+        let may_have_changed = self.writes_since(since) > 0
+            || self.touches.has_any_since(since)
+            || self.possible_writes().any(|it| it.may_be_repeated);
         let may_have_value = !self.visible(since).is_empty();
         let problem = match is_create {
             _ if !self.covers(since, freshness) => return Ok(()),
@@ -219,7 +226,8 @@ impl KeyRecord {
 
     /// Whether a write may still take effect, or may be on too few replicas for a quorum to see it.
     pub(super) fn is_uncertain(&self) -> bool {
-        self.writes.iter().any(|write| write.outcome == WriteOutcome::Unknown || write.may_be_repeated)
+        let is_open = |write: &Write| write.outcome == WriteOutcome::Unknown || write.may_be_repeated;
+        self.writes.iter().any(is_open) || self.touches.is_uncertain()
     }
 
     /// Returns the time by which a write must be acknowledged to have an earlier timestamp than one that `began` then.
@@ -321,7 +329,8 @@ impl KeyRecord {
             ttl: None,
             outcome: xtask_history::Outcome::Written(0),
         });
-        let history: Vec<_> = initial.into_iter().chain(self.history.iter().copied()).collect();
+        let operations = self.history.iter().chain(self.running.values()).copied();
+        let history = Vec::from_iter(initial.into_iter().chain(operations));
         xtask_history::check_linearizable(&history, SEARCH_MAX).map_err(|anomaly| explain(&anomaly, &history))
     }
 
@@ -359,7 +368,7 @@ impl KeyRecord {
             && !self.writes.iter().any(|put| put.version == Some(version) && may_return(put))
     }
 
-    fn written_versions(&self) -> Versions {
+    pub(super) fn written_versions(&self) -> Versions {
         let written = self.possible_writes().filter_map(|write| write.version);
         written.chain(&self.checkpoint | &self.earlier_versions).collect()
     }
@@ -415,8 +424,13 @@ impl KeyRecord {
         // A version may be missing only if a chain of writes leads from it to a delete or to an accepted version.
         let visible = self.visible(horizon);
         let mut superseded = Versions::new();
+        // The manual says that a touched value loses to any newer sibling.
+        let has_rival =
+            visible.iter().copied().any(accepts) || self.possible_writes().any(|it| it.version.is_none());
         let is_explained = |version, superseded: &Versions| {
-            accepts(version) && visible.contains(&version) || superseded.contains(&version)
+            accepts(version) && visible.contains(&version)
+                || superseded.contains(&version)
+                || has_rival && self.touches.may_cover(version)
         };
         for write in self.writes.iter().rev().filter(|write| write.outcome != WriteOutcome::Refused) {
             if write.version.is_none_or(|version| is_explained(version, &superseded)) {
@@ -531,6 +545,36 @@ mod tests {
         record.resume([1].into(), AFTER);
         assert_eq!(allowed(&record, AFTER, Freshness::Current), [false, true, false, false]);
         assert_eq!(allowed(&record, BEFORE, Freshness::Current), [true, true, true, false]);
+    }
+
+    #[test]
+    fn a_read_may_see_a_write_that_still_runs() {
+        let operation = |request, outcome| Operation {
+            client: 0,
+            invoked: BEFORE,
+            completed: BEFORE,
+            request,
+            ttl: None,
+            outcome,
+        };
+        let seen = xtask_history::Version { value: 2, count: 0, token: 0 };
+        let mut record = replaced(Semantics::Linearizable, WriteOutcome::Unknown);
+        record.history.push(operation(xtask_history::Request::Get, xtask_history::Outcome::Read(Some(seen))));
+        assert!(record.check_linearizable().is_err());
+
+        record.running.insert(0, operation(xtask_history::Request::Set(2), xtask_history::Outcome::Unknown));
+        assert_eq!(record.check_linearizable(), Ok(()));
+    }
+
+    #[test]
+    fn only_a_touched_sibling_may_lose_to_another() {
+        let mut record = replaced(Semantics::Siblings, ACKNOWLEDGED);
+        record.writes[0].replaces.clear();
+        assert_eq!(allowed(&record, AFTER, Freshness::Current), [false; 4]);
+
+        record.touches.begin();
+        record.touches.end(BEFORE, &[1].into());
+        assert_eq!(allowed(&record, AFTER, Freshness::Current), [false, false, true, false]);
     }
 
     #[test]

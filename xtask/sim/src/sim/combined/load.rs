@@ -120,7 +120,8 @@ async fn step(
         return change_across_nodes(client, key, &mut rng).await;
     }
 
-    let response = client.step(key, &mut rng).await?;
+    let touches = is_fast && workload.allows_touches(key) && rng.chance(0.3);
+    let response = if touches { client.touch(key).await? } else { client.step(key, &mut rng).await? };
     // A node that has left the cluster meanwhile owes no answer.
     let has_left = matches!(&response, Err(Failure::Refused(why)) if why.contains("has left its cluster"));
     let must_succeed = contract.is_faultless && !has_left && site.cluster.is_serving(node.number);

@@ -36,6 +36,7 @@ mod swarm;
 mod tables;
 mod tasks;
 mod time;
+mod touches;
 mod workloads;
 
 pub(super) use attempts::AttemptCounts;

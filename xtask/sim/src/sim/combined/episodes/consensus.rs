@@ -149,7 +149,7 @@ impl Driver {
     }
 
     /// Restarts a node that has withdrawn because the others know a later run of it, as its message advises.
-    async fn restart_if_told(&self, number: u32) {
+    pub(super) async fn restart_if_told(&self, number: u32) {
         self.control.sleep(DETECTION).await;
         if self.site.cluster.refusal(number).is_some_and(|why| why.contains("know a later run")) {
             self.site.cluster.restart(number);

@@ -13,6 +13,7 @@ mod impaired;
 mod links;
 mod majority_loss;
 mod objects;
+mod old_disk;
 mod racks;
 mod registers;
 mod replication;
@@ -52,6 +53,8 @@ pub(in crate::sim) enum Episode {
     WitnessedRollback,
     /// A voter starts from an older disk, and no member that is up can tell
     UnwitnessedRollback,
+    /// A node starts from a disk that predates the collection of tombstones
+    OldDisk,
     /// Most voters are lost, the rest recover, and the lost ones return
     Recover,
     /// Two nodes with the only replicas of recent writes are removed by force, and may return
@@ -100,6 +103,7 @@ impl Driver {
             Episode::LoseChunk => self.lose_chunk().await,
             Episode::WitnessedRollback => self.witnessed_rollback().await,
             Episode::UnwitnessedRollback => self.unwitnessed_rollback().await,
+            Episode::OldDisk => self.return_with_old_disk().await,
             Episode::Recover => self.with_clients(under_faults, Self::recover).await,
             Episode::LoseMajority => self.lose_majority().await,
             Episode::Backup => self.with_clients(Contract::DEFAULT, Self::back_up_during_outage).await,

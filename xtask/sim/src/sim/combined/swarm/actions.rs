@@ -234,6 +234,7 @@ pub(super) static ACTIONS: &[Action] = {
         episode("lose-chunk", Episode::LoseChunk),
         episode("witnessed-rollback", Episode::WitnessedRollback),
         episode("unwitnessed-rollback", Episode::UnwitnessedRollback).routes(&["/v1/cluster/resolve-fork"]),
+        episode("old-disk", Episode::OldDisk),
         episode("recover", Episode::Recover).routes(&["/v1/cluster/recover"]),
         episode("lose-majority", Episode::LoseMajority).routes(&[
             "/v1/cluster/confirm",

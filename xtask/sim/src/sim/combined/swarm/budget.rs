@@ -178,6 +178,7 @@ impl SwarmPlan {
             }
             // A disk from before a collection has keys set aside for the operator.
             WitnessedRollback => !has_short_grace,
+            OldDisk => has_short_grace && has_registers,
             // With registers, restarted voters can't fork the state unless an operator wrongly confirms them.
             UnwitnessedRollback => !has_short_grace && !has_registers,
             // Runs without registers have a bucket with one replica, which these would destroy or make unavailable.

@@ -33,6 +33,10 @@ pub(crate) enum Knob {
     Siblings,
     /// The limit on an object's size. A value then has a third of it.
     ObjectBytes,
+    /// Whether a few objects have over 1 MiB.
+    LargeValues,
+    /// Whether clients touch some objects.
+    Touches,
     /// Whether the stores get the small caches, backlogs and segments that the seed draws.
     SmallStore,
     /// Whether the founders keep their rows in B-trees until their next start, which converts them.
@@ -64,10 +68,10 @@ impl Knob {
             Self::Pace => &[20, 40, 60],
             Self::Clients => &[3, 3, 1],
             Self::Retries => &[1, 0],
-            Self::Sloppy => &[0, 0, 1],
+            Self::Sloppy | Self::Touches => &[0, 0, 1],
             Self::DeadlineS => &[60, 10, 5],
             Self::ExchangeS => &[10, 10, 3],
-            Self::ShortGrace => &[0, 0, 0, 0, 0, 0, 0, 1],
+            Self::ShortGrace | Self::LargeValues => &[0, 0, 0, 0, 0, 0, 0, 1],
             Self::Siblings => &[100, 100, 3],
             Self::ObjectBytes => &[48 << 20, 48 << 20, 48 << 20, 3_000],
             Self::SmallStore | Self::DrawnNetwork | Self::Preemption => &[0, 1],

@@ -7,8 +7,6 @@ use crate::sim::combined::{
     disturbances::Disturbance,
     ledger::Key,
     site::{CheckResult, Run, Site},
-    swarm::Knob,
-    workloads::Profile,
 };
 use std::time::Duration;
 
@@ -36,16 +34,6 @@ pub(super) static KNOWN_FAILURES: &[KnownFailure] = &[
         name: "deleted-counter-returns",
         symptoms: &["of deleted updates, although no update has raced"],
         has_cause: |_, _| true,
-    },
-    // A node gives a register's coordinator 250 ms, whatever the round trip. It then competes with it, and may lose track.
-    KnownFailure {
-        name: "distant-coordinator-is-taken-for-silent",
-        symptoms: &["it must succeed, and gives Unknown"],
-        has_cause: |run, it| {
-            let is_meant = |profile: Profile| profile.name == it.bucket && profile.data.needs_registers();
-            let two_round_trips_ms = 4 * run.scenario.swarm.knobs.get(Knob::DistanceMs);
-            two_round_trips_ms > 250 && run.workloads.iter().any(|workload| is_meant(workload.profile()))
-        },
     },
     // A name is taken for a date.
     KnownFailure {

@@ -21,7 +21,7 @@ mod reach;
 pub(super) use actions::Finale;
 pub(super) use data::DataKind;
 pub(crate) use draw::Selection;
-pub(super) use knobs::Knob;
+pub(super) use knobs::{Knob, Knobs};
 pub(super) use known::Evidence;
 pub(crate) use plan::SwarmPlan;
 pub(crate) use reach::{SeedReach, SweepReach};

@@ -19,7 +19,7 @@ use rondel_backup::RowContent;
 use rondel_core::{
     feed::{FeedDefinition, FeedError, RawChange},
     proto::Msg,
-    request::Options,
+    request::{Options, RequestOrigin},
     vnode::Vnode as _,
 };
 use rondel_dt::{Change, Context, DtVnode, Facts, Fetched, Kind, UpdateOptions, Value};
@@ -66,6 +66,32 @@ impl Crdts {
             }
         }
         Ok(Reading { versions, remainder, context: Some(context.to_bytes()), ..Reading::default() })
+    }
+
+    /// Takes the steps of a listener for a delete without a context.
+    async fn delete_what_is_found(
+        &self,
+        node: &Node,
+        key: &rondel_dt::Key,
+        quorum: Quorum,
+    ) -> Result<Receipt, Failure> {
+        let origin = RequestOrigin::current();
+        let found = node.dt.fetch(key, self.kind, options(quorum)).await.map_err(Failure::refused)?;
+
+        if let Some(Fetched { context, .. }) = found {
+            if context.has_fence_of(&origin) {
+                return Ok(Receipt::DeletedOrAbsent);
+            }
+            let asked = UpdateOptions {
+                context: Some(context),
+                options: options(quorum),
+                ..UpdateOptions::default()
+            };
+            node.dt.delete(key, asked).await.map_err(|error| Failure::Unknown(error.to_string()))?;
+        }
+
+        node.dt.fence_retry(&origin, key, options(quorum)).await?;
+        Ok(Receipt::DeletedOrAbsent)
     }
 
     fn stored_versions(&self, key: Key, facts: Option<Msg<Facts>>) -> Result<Versions, Failure> {
@@ -115,9 +141,11 @@ impl Workload for Crdts {
                     self.deleted.lock().entry(update.key).or_default().extend(versions);
                 }
 
-                let context =
-                    context.map(|bytes| Context::from_bytes(&bytes)).transpose().map_err(Failure::wrong)?;
-                let options = UpdateOptions { context, options, ..UpdateOptions::default() };
+                let Some(context) = context else {
+                    return self.delete_what_is_found(node, &key, quorum).await;
+                };
+                let context = Context::from_bytes(&context).map_err(Failure::wrong)?;
+                let options = UpdateOptions { context: Some(context), options, ..UpdateOptions::default() };
                 node.dt.delete(&key, options).await.map(|()| Receipt::DeletedOrAbsent)
             }
         };
@@ -128,8 +156,8 @@ impl Workload for Crdts {
         }
     }
 
-    fn is_repeatable(&self, _: &Update) -> bool {
-        false
+    fn is_repeatable(&self, update: &Update) -> bool {
+        update.is_delete_without_context()
     }
 
     fn allows_racing_deletes(&self, key: Key) -> bool {

@@ -30,7 +30,7 @@ use rondel_core::{
     proto::id::RequestId,
     request::{Need, RequestError},
 };
-use rondel_kv::{Bucket, OBJECT_BYTES_MAX};
+use rondel_kv::Bucket;
 use std::{sync::Arc, time::Duration};
 
 /// Keys of each workload. Few, so that overwrites, deletes and restores meet on the same key.
@@ -57,6 +57,16 @@ pub(super) trait Workload: Send + Sync {
 
     /// Performs a put or a delete.
     async fn write(&self, node: &Node, update: Update, quorum: Quorum) -> Result<Receipt, Failure>;
+
+    /// Whether clients may [touch](Workload::touch) a key.
+    fn allows_touches(&self, _key: Key) -> bool {
+        false
+    }
+
+    /// Gives a key's newest value a distant expiry time, and returns whether it has one.
+    async fn touch(&self, _node: &Node, _key: Key, _quorum: Quorum) -> Result<bool, Failure> {
+        Err(Failure::wrong("the service has no touches"))
+    }
 
     /// Whether `update` is one request that a client may send again with its id.
     fn is_repeatable(&self, _update: &Update) -> bool {
@@ -129,6 +139,8 @@ pub(super) struct Reading {
     pub(super) context: Option<Bytes>,
     /// The version of the sibling with the latest timestamp, unless that is a tombstone.
     pub(super) newest: Option<Version>,
+    /// Whether that sibling has the expiry time of a touch.
+    pub(super) is_touched: bool,
     /// What a counter has beyond the sum of these versions. Deleted updates can explain it.
     pub(super) remainder: i128,
     /// When the read was sent. The client sets it.
@@ -195,21 +207,18 @@ pub(super) enum Failure {
 
 /// Returns the workloads of a run. S3 is last, since its audit advances the clocks.
 pub(super) fn all(scenario: &Scenario) -> Vec<Arc<dyn Workload>> {
-    // Three siblings exceed a lowered limit.
-    let object_bytes = scenario.swarm.knobs.get(Knob::ObjectBytes);
-    let padding = if u64::from(object_bytes) < OBJECT_BYTES_MAX { object_bytes as usize / 3 } else { 0 };
-
+    let knobs = &scenario.swarm.knobs;
     let all: [Arc<dyn Workload>; 11] = [
-        Arc::new(Objects::new(PLAIN, DataKind::Objects, 3).with_padding(padding)),
-        Arc::new(Objects::new("lww", DataKind::Lww, 3).with_padding(padding)),
-        Arc::new(Objects::typed(scenario.swarm.knobs.get(Knob::TypeRule)).with_padding(padding)),
+        Arc::new(Objects::new(PLAIN, DataKind::Objects, 3).with_knobs(knobs)),
+        Arc::new(Objects::new("lww", DataKind::Lww, 3).with_knobs(knobs)),
+        Arc::new(Objects::typed(knobs.get(Knob::TypeRule)).with_knobs(knobs)),
         Arc::new(Objects::new("two", DataKind::FewReplicas, 2)),
         Arc::new(Objects::new("one", DataKind::FewReplicas, 1)),
         Arc::new(crdts::Crdts::maps()),
         Arc::new(crdts::Crdts::sets()),
         Arc::new(groups::GroupWorkload),
         Arc::new(search::Documents::new()),
-        Arc::new(Objects::new(CONSISTENT, DataKind::Consistent, 3)),
+        Arc::new(Objects::new(CONSISTENT, DataKind::Consistent, 3).with_knobs(knobs)),
         Arc::new(s3::S3Objects::default()),
     ];
     all.into_iter().filter(|workload| scenario.has(workload.profile().data)).collect()
@@ -223,6 +232,12 @@ pub(super) fn group_of(version: Version) -> u32 {
 pub(super) fn parse_key(name: &[u8]) -> Result<Key, Failure> {
     let key = str::from_utf8(name).ok().and_then(|name| name.parse().ok()).filter(|key| *key < KEYS);
     key.ok_or_else(|| Failure::Wrong(format!("no client has written the key `{}`", name.escape_ascii())))
+}
+
+impl Update {
+    pub(super) fn is_delete_without_context(&self) -> bool {
+        self.version.is_none() && self.read.as_ref().is_some_and(|read| read.context.is_none())
+    }
 }
 
 impl Quorum {

@@ -7,7 +7,7 @@ use crate::sim::combined::{
     ledger::{Key, Semantics, Version, Versions},
     node::Node,
     site::{CheckResult, failed},
-    swarm::DataKind,
+    swarm::{DataKind, Knob, Knobs},
 };
 use async_trait::async_trait;
 use futures_util::TryStreamExt as _;
@@ -22,11 +22,11 @@ use rondel_core::{
 };
 use rondel_kv::{
     Bucket, Condition, ConsistentObject, Content, Context, DeleteError, DeleteOptions, Deleted, Direction,
-    GetError, GetOptions, KvVnode, ListOptions, Object, PropsChange, PutError, PutOptions, QueryOptions,
-    RangeSpec, Sibling, Terms, view,
+    GetError, GetOptions, KvVnode, ListOptions, OBJECT_BYTES_MAX, Object, PropsChange, PutError, PutOptions,
+    QueryOptions, RangeSpec, Sibling, Terms, Writes, view,
 };
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 const INDEX: &[u8] = b"group_int";
 /// The index of the bank's accounts by their versions.
@@ -34,6 +34,14 @@ pub(in crate::sim::combined) const VERSION_INDEX: &[u8] = b"version_int";
 const CONSISTENT_TYPE: &str = "strong";
 /// The node that receives a put computes the expiry time from its own time, and may round it up to a second.
 const EXPIRY_TOLERANCE_MS: u64 = 1_000;
+/// The TTL of a touch. It is far longer than that of any put, and than any error of a clock.
+const TOUCH_TTL: Duration = Duration::from_hours(24 * 2_000);
+/// The other keys keep the ledger's stricter rule for siblings.
+const TOUCHED_KEYS: [Key; 2] = [2, 3];
+/// Links, handoff and the transport treat a row of over 1 MiB apart.
+const LARGE_BYTES: usize = 1_100_000;
+/// One in this many versions is large, if any is.
+const LARGE_EVERY: Version = 41;
 
 pub(in crate::sim::combined) struct Objects {
     profile: Profile,
@@ -42,6 +50,10 @@ pub(in crate::sim::combined) struct Objects {
     type_props: Option<Value>,
     /// The bytes that each value has beyond its fields.
     padding: usize,
+    has_large_values: bool,
+    has_touches: bool,
+    /// The earliest expiry time that a touch can have given.
+    touched_expiry_min_ms: Mutex<Option<u64>>,
     /// The expiry time that each attempt has given to a version. A TTL may be set or removed between two attempts.
     expiries_ms: Mutex<BTreeMap<Version, Vec<Option<u64>>>>,
 }
@@ -64,7 +76,16 @@ impl Objects {
             has_queries: true,
         };
         let bucket = profile.bucket().expect("the names are not empty");
-        Self { profile, bucket, type_props: None, padding: 0, expiries_ms: Mutex::default() }
+        Self {
+            profile,
+            bucket,
+            type_props: None,
+            padding: 0,
+            has_large_values: false,
+            has_touches: false,
+            touched_expiry_min_ms: Mutex::default(),
+            expiries_ms: Mutex::default(),
+        }
     }
 
     /// Returns objects in a type of their own. `rule` selects a property that only a new type can get.
@@ -81,8 +102,16 @@ impl Objects {
         objects
     }
 
-    pub(super) fn with_padding(self, padding: usize) -> Self {
-        Self { padding, ..self }
+    pub(super) fn with_knobs(self, knobs: &Knobs) -> Self {
+        let object_bytes = knobs.get(Knob::ObjectBytes);
+        let has_low_limit = u64::from(object_bytes) < OBJECT_BYTES_MAX;
+        Self {
+            // Three siblings exceed a lowered limit.
+            padding: if has_low_limit { object_bytes as usize / 3 } else { 0 },
+            has_large_values: knobs.is_on(Knob::LargeValues) && !has_low_limit,
+            has_touches: knobs.is_on(Knob::Touches),
+            ..self
+        }
     }
 
     pub(super) async fn set_props(&self, node: &Node, props: Value) -> CheckResult {
@@ -98,10 +127,12 @@ impl Objects {
         }
 
         let json = json!({ "version_i": version, "group_i": group, "body_t": format!("all v{version}") });
+        let is_large = self.has_large_values && version.is_multiple_of(LARGE_EVERY);
+        let padding = if is_large { LARGE_BYTES } else { self.padding };
         Content {
             content_type: Some(b"application/json".to_vec()),
             indexes,
-            ..Content::text(json.to_string() + &" ".repeat(self.padding))
+            ..Content::text(json.to_string() + &" ".repeat(padding))
         }
     }
 
@@ -119,6 +150,10 @@ impl Objects {
         page.matches.iter().rev().map(|found| parse_key(&found.key)).collect()
     }
 
+    fn is_touched(&self, content: &Content) -> bool {
+        self.touched_expiry_min_ms.lock().is_some_and(|min| content.expires_at_ms >= Some(min))
+    }
+
     fn stored_versions(&self, object: &Msg<Object>) -> Result<Versions, Failure> {
         let mut siblings = view(object, 0);
         if self.profile.semantics == Semantics::LastWriteWins {
@@ -132,7 +167,8 @@ impl Objects {
     }
 
     pub(in crate::sim::combined) fn version(&self, found: &Content) -> Result<Version, Failure> {
-        let json: Value = serde_json::from_slice(&found.value).map_err(Failure::wrong)?;
+        let json_bytes = found.value.iter().position(|byte| *byte == b'}').map_or(0, |end| end + 1);
+        let json: Value = serde_json::from_slice(&found.value[..json_bytes]).map_err(Failure::wrong)?;
         let version = serde_json::from_value(json["version_i"].clone()).map_err(Failure::wrong)?;
         if *found != (Content { expires_at_ms: found.expires_at_ms, ..self.content(version) }) {
             return Err(Failure::Wrong(format!("version {version} has the content {found:?}")));
@@ -144,7 +180,7 @@ impl Objects {
             Some((found, expected)) => found.abs_diff(expected) <= EXPIRY_TOLERANCE_MS,
             None => found.expires_at_ms == *expected,
         };
-        match expected.iter().any(is_right) {
+        match expected.iter().any(is_right) || self.is_touched(found) {
             true => Ok(version),
             false => Err(Failure::Wrong(format!(
                 "version {version} expires at {:?}, not {expected:?}",
@@ -202,7 +238,33 @@ impl Workload for Objects {
         let Some(found) = found? else { return Ok(Reading::default()) };
         let versions = self.versions(&found.siblings)?;
         let newest = self.versions(found.siblings.get(..1).unwrap_or_default())?.pop_first();
-        Ok(Reading { versions, newest, context: Some(found.context.to_bytes()), ..Reading::default() })
+        let is_touched = found.siblings.first().is_some_and(|newest| self.is_touched(&newest.content));
+        Ok(Reading {
+            versions,
+            newest,
+            is_touched,
+            context: Some(found.context.to_bytes()),
+            ..Reading::default()
+        })
+    }
+
+    fn allows_touches(&self, key: Key) -> bool {
+        self.has_touches && TOUCHED_KEYS.contains(&key)
+    }
+
+    async fn touch(&self, node: &Node, key: Key, quorum: Quorum) -> Result<bool, Failure> {
+        let expiry_min_ms = node.cluster.env().unix_ms() + TOUCH_TTL.as_secs() * 1_000 / 2;
+        self.touched_expiry_min_ms.lock().get_or_insert(expiry_min_ms);
+
+        let writes = Writes {
+            w: quorum.owners(),
+            pw: quorum.owners(),
+            node_confirms: quorum.nodes(),
+            strict: quorum.owners().is_some(),
+            ..Writes::default()
+        };
+        let touched = node.kv.touch(&self.bucket, key.to_string().as_bytes(), TOUCH_TTL, writes).await;
+        touched.map_err(|error| put_failure(node, error))
     }
 
     async fn write(&self, node: &Node, update: Update, quorum: Quorum) -> Result<Receipt, Failure> {

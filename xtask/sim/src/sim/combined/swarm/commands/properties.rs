@@ -4,7 +4,7 @@ use crate::sim::combined::{
     admin::AdminReply,
     site::{CheckResult, Site, eventually, failed, within},
     swarm::{
-        DataKind,
+        DataKind, Knob,
         actions::Cost,
         operator::Operator,
         oracles::{Oracle, is_idle},
@@ -48,6 +48,12 @@ pub(crate) async fn change(operator: &Operator<'_>, step: &Step, values: &[&str]
     let is_set = operator.set_property(profile, name, &value).await?;
     operator.check_copy_is_reported(profile).await?;
     operator.control.sleep(step.lasts).await;
+
+    // With the default deadline, the clients would work for minutes until the surplus replicas are removed.
+    let has_short_waits = operator.plan.knobs.seconds(Knob::DeadlineS) < CHANGE_MAX;
+    if step.action.cost == Cost::Replicas && has_short_waits && rng.chance(0.4) {
+        operator.until_replicas_follow(profile).await?;
+    }
 
     let initial = initial.unwrap_or_else(|| if name == "repl" { json!(true) } else { json!(14) });
     let is_reset = operator.set_property(profile, name, &initial).await?;
