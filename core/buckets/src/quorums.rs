@@ -54,10 +54,15 @@ impl Reads {
     /// [`RequestError::Unsatisfiable`]: `n_val` is 0 or exceeds the bucket's replication factor.
     pub fn of_core(&self, props: &Props) -> Result<Options, RequestError> {
         let n = n_val(self.n_val, props)?;
+        let owners = match self.pr.unwrap_or(props.pr) {
+            // A fallback would answer from its surplus replica, which later writes have not reached.
+            Need::Count(0) if props.has_surplus_replicas() => Need::Count(1),
+            owners => owners,
+        };
         let options = Options {
             n: Some(n),
             need: self.r.unwrap_or(props.r),
-            owners: self.pr.unwrap_or(props.pr),
+            owners,
             nodes: self.node_confirms.unwrap_or(props.node_confirms),
             basic_quorum: self.basic_quorum.unwrap_or(props.basic_quorum),
             notfound_ok: self.notfound_ok.unwrap_or(props.notfound_ok),

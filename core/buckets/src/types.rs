@@ -216,6 +216,9 @@ impl Kind {
         let least = decided.least_n_val.unwrap_or(read_n_val).min(read_n_val);
         let most = decided.most_n_val.map_or(props.n_val, |most| most.min(replicas));
         let most = moving.map_or(most, |it| most.max(it.greatest()));
+        let inherits_surplus = base.has_surplus_replicas() && !decided.names_n_val();
+        props.set_surplus_replicas(most > read_n_val || inherits_surplus);
+
         let is_closed = decided.removed_ms.is_some();
         Self {
             active: decided.active || is_closed,

@@ -3,8 +3,12 @@
 use super::Props;
 use rondel_core::request::Need;
 
-/// The entry of [`Props::others`] that carries the move. It is no property, and is never shown.
-pub(crate) const MOVE_ENTRY: &str = "\0n_val move";
+/// The entry of [`Props::others`] that carries the move.
+const MOVE_ENTRY: &str = "\0n_val move";
+/// The entry that is present while keys may have replicas beyond the slots that reads use.
+const SURPLUS_ENTRY: &str = "\0surplus replicas";
+/// These entries are no properties, and are never shown.
+pub(crate) const HIDDEN_ENTRIES: [&str; 2] = [MOVE_ENTRY, SURPLUS_ENTRY];
 
 /// The replication factors that requests must respect during a move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,6 +31,17 @@ impl Props {
     #[must_use]
     pub fn stored_n_val(&self) -> u8 {
         self.n_val_move().map_or(self.n_val, NValMove::greatest)
+    }
+
+    pub(crate) fn has_surplus_replicas(&self) -> bool {
+        self.others.contains_key(SURPLUS_ENTRY)
+    }
+
+    pub(crate) fn set_surplus_replicas(&mut self, has_any: bool) {
+        match has_any {
+            true => self.others.insert(SURPLUS_ENTRY.to_owned(), true.into()),
+            false => self.others.remove(SURPLUS_ENTRY),
+        };
     }
 
     pub(crate) fn n_val_move(&self) -> Option<NValMove> {

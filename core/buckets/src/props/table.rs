@@ -94,7 +94,10 @@ impl Props {
         let key_function = (KEY_FUNCTION.to_owned(), placement::key_function(self.placement()));
         let fixed =
             fixed().into_iter().map(|(name, value, _)| (name.to_owned(), value)).chain([key_function]);
-        let others = self.others.iter().filter(|(name, _)| *name != super::n_val_move::MOVE_ENTRY);
+        let others = self
+            .others
+            .iter()
+            .filter(|(name, _)| !super::n_val_move::HIDDEN_ENTRIES.contains(&name.as_str()));
         let others = others.map(|(name, value)| (name.clone(), value.clone()));
         let mut all: Vec<(String, Value)> = own.chain(fixed).chain(others).collect();
         all.sort_by(|a, b| a.0.cmp(&b.0));

@@ -214,3 +214,32 @@ fn rows_that_an_earlier_release_has_left_with_their_old_n_are_raised() {
         assert_eq!(it.rows_with(3).await, 3 * KEYS);
     });
 }
+
+#[test]
+fn a_surplus_replica_does_not_answer_for_an_owner_that_is_down() {
+    run(8, 3, async |it| {
+        it.start_movers(0..NODES).await;
+        it.write("first").await;
+        it.set_type(1).await;
+        while it.cluster.node(0).await.operator().replica_moves().is_some() {
+            it.sleep(Duration::from_secs(1)).await;
+        }
+        it.write("second").await;
+
+        assert!(it.rows_with(3).await > 0, "the surplus replicas are gone");
+        it.cluster.kill(4);
+        it.sleep(Duration::from_secs(10)).await;
+
+        let client = it.client(0).await;
+        let mut refused = 0;
+        for key in (0..KEYS).step_by(2) {
+            match client.get(&it.bucket, key.to_string().as_bytes(), GetOptions::default()).await {
+                Ok(found) => {
+                    assert_eq!(&found.unwrap().siblings[0].content.value[..], b"second", "key {key}")
+                }
+                Err(_) => refused += 1,
+            }
+        }
+        assert!(refused > 0, "node 4 owns none of the keys");
+    });
+}
