@@ -1,7 +1,10 @@
 //! Vnode messages of the CRDT service. Message ids and schemas are fixed once released.
 
 use crate::{
-    facts::{ArchivedFacts, At, FactPlace, Facts},
+    facts::{
+        ArchivedFacts, At, FactPlace, Facts,
+        resets::{is_totals, may_have_counters},
+    },
     kinds::{Change, Kind, PRECISION_DEFAULT, Value, hash},
 };
 use bytes::Bytes;
@@ -23,6 +26,12 @@ pub struct Update {
     pub(crate) return_value: bool,
     /// The maximum size of the value after the update, in bytes.
     pub(crate) bytes_max: u64,
+}
+
+/// An [`Update`] that keeps [`resets`](crate::facts::resets). Release 0.1.6 lacks it, and would not count them.
+#[message(id = 6, reply = Updated, write, released = none)]
+pub(crate) struct CounterUpdate {
+    pub(crate) update: Update,
 }
 
 /// Removes the facts at and below a path.
@@ -150,6 +159,12 @@ impl Update {
         !counts && (self.removals.is_empty() || self.seen.is_some())
     }
 
+    /// Whether it counts, or may remove a counter.
+    pub(crate) fn concerns_counters(&self) -> bool {
+        self.steps.iter().any(|step| matches!(step.what, What::Count(_)))
+            || self.removals.iter().any(|removal| may_have_counters(&removal.place))
+    }
+
     /// Whether it removes or replaces something, and adds no element, field or text to these facts.
     pub(crate) fn shrinks(&self, facts: &ArchivedFacts) -> bool {
         let adds_nothing = |Step { place, what }: &Step| {
@@ -161,7 +176,9 @@ impl Update {
         };
         let assigns = self.steps.iter().any(|step| matches!(step.what, What::Assign(_)));
         // A context that is ahead of the value would be stored with every removal.
-        let is_known = self.seen.as_ref().is_none_or(|seen| facts.causal_context().descends(seen));
+        let known = facts.causal_context();
+        let mut seen = self.seen.iter().flat_map(VersionVector::iter);
+        let is_known = seen.all(|(actor, counter)| is_totals(actor) || known.get(actor) >= counter);
         (assigns || !self.removals.is_empty()) && is_known && self.steps.iter().all(adds_nothing)
     }
 

@@ -28,7 +28,8 @@ impl Facts {
     }
 
     /// Changes a value within an update of the entry, creating the value if necessary. Removals apply to what the
-    /// context `seen` covers or, without one, to what this replica holds.
+    /// context `seen` covers or, without one, to what this replica holds. A removed counter keeps the whole share of a
+    /// replica that has incremented it concurrently.
     ///
     /// # Errors
     /// [`Refusal`], with the text of an [`UpdateError`]. Nothing has changed.

@@ -4,7 +4,7 @@
 
 use crate::{
     client::{UpdateError, VALUE_BYTES_MAX},
-    facts::{Facts, seen_by},
+    facts::{Facts, resets::is_totals, seen_by},
     kinds::Change,
 };
 use bytes::Bytes;
@@ -61,7 +61,7 @@ pub(crate) fn check_actors(held: &Facts, context: &VersionVector) -> Result<(), 
         return Ok(());
     }
     let known = seen_by(held);
-    let added = context.iter().filter(|(actor, _)| known.get(*actor) == 0).count();
+    let added = context.iter().filter(|(actor, _)| known.get(*actor) == 0 && !is_totals(*actor)).count();
     if added > 0 && known.count() + added > ACTORS_MAX {
         return Err(format!(
             "the context would give the value more than {ACTORS_MAX} actors: pass the context from a read unchanged"

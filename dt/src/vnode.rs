@@ -5,8 +5,10 @@
 //! with "unknown" (docs/internals/retries.md).
 
 use crate::{
-    command::{List, MergeBackup, Restore, RestoreReply, Update, UpdateRefusal, Updated, What, Whole},
-    facts::{self, Delta, Draft, Facts, Splice, folding},
+    command::{
+        CounterUpdate, List, MergeBackup, Restore, RestoreReply, Update, UpdateRefusal, Updated, What, Whole,
+    },
+    facts::{self, Delta, Draft, Facts, Splice, folding, resets::take_totals},
     kinds::{assign, count, observe},
     limits,
 };
@@ -116,7 +118,7 @@ impl DeltaState for DtVnode {
 
 /// Whether only the version vector remains, so that the row is a tombstone.
 fn says_nothing(item: &Msg<Facts>) -> bool {
-    item.facts.is_empty() && item.defers_only_folds()
+    item.facts.is_empty() && !item.awaits_updates()
 }
 
 impl Vnode for DtVnode {
@@ -129,7 +131,8 @@ impl Vnode for DtVnode {
     }
 
     fn messages(on: &mut Registry<Self>) {
-        on.on::<Update>().scan::<List>().scan::<Whole>().on::<Restore>().on::<MergeBackup>().deltas();
+        on.on::<Update>().scan::<List>().scan::<Whole>().on::<Restore>().on::<MergeBackup>();
+        on.on::<CounterUpdate>().deltas();
     }
 
     fn position(key: &[u8]) -> Position {
@@ -137,30 +140,52 @@ impl Vnode for DtVnode {
     }
 }
 
+/// What the removal of a counter takes away.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CounterRemovals {
+    /// The shares that it has seen. One that its actor has continued meanwhile stays whole.
+    Shares,
+    /// The amounts that it has seen: see [`resets`](crate::facts::resets).
+    Amounts,
+}
+
 impl Handle<Update> for DtVnode {
     fn handle(&mut self, update: &Msg<Update>, ctx: &mut Ctx<'_, Facts>) -> Result<Updated, Refusal> {
-        let held = match ctx.held() {
-            StoredItem::Absent => Msg::new(&Facts::default()),
-            StoredItem::Item(item) => item,
-            StoredItem::Unreadable => return Err(Refusal::Unreadable),
-        };
-        let update = update.to_owned();
-        if let Some(seen) = &update.seen {
-            limits::check_actors(&Splice::new(&held, Vec::new()).selection(), seen)
-                .map_err(Refusal::Because)?;
-            let places: BTreeSet<_> = update.removals.iter().map(|removal| &removal.place).collect();
-            if places.into_iter().any(|place| held.has_fold_after(seen, place)) {
-                return Err(Refusal::Because(CONTEXT_TOO_OLD.into()));
-            }
+        coordinate(update.to_owned(), CounterRemovals::Shares, ctx)
+    }
+}
+
+impl Handle<CounterUpdate> for DtVnode {
+    fn handle(&mut self, update: &Msg<CounterUpdate>, ctx: &mut Ctx<'_, Facts>) -> Result<Updated, Refusal> {
+        coordinate(update.to_owned().update, CounterRemovals::Amounts, ctx)
+    }
+}
+
+fn coordinate(
+    update: Update,
+    removals: CounterRemovals,
+    ctx: &mut Ctx<'_, Facts>,
+) -> Result<Updated, Refusal> {
+    let held = match ctx.held() {
+        StoredItem::Absent => Msg::new(&Facts::default()),
+        StoredItem::Item(item) => item,
+        StoredItem::Unreadable => return Err(Refusal::Unreadable),
+    };
+    if let Some(seen) = &update.seen {
+        limits::check_actors(&Splice::new(&held, Vec::new()).selection(), seen).map_err(Refusal::Because)?;
+        let places: BTreeSet<_> = update.removals.iter().map(|removal| &removal.place).collect();
+        if places.into_iter().any(|place| held.has_fold_after(seen, place)) {
+            return Err(Refusal::Because(CONTEXT_TOO_OLD.into()));
         }
-        let dot = ctx.dot()?;
-        match changed_in_place(&held, update, dot, |seen| ctx.hlc(seen)) {
-            Ok((facts, return_value)) => {
-                ctx.put_archived(&facts);
-                Ok(if return_value { Updated::Facts(facts.to_owned()) } else { Updated::Done })
-            }
-            Err(refusal) => Ok(Updated::Refused(refusal)),
+    }
+
+    let dot = ctx.dot()?;
+    match changed_in_place(&held, update, dot, removals, |seen| ctx.hlc(seen)) {
+        Ok((facts, return_value)) => {
+            ctx.put_archived(&facts);
+            Ok(if return_value { Updated::Facts(facts.to_owned()) } else { Updated::Done })
         }
+        Err(refusal) => Ok(Updated::Refused(refusal)),
     }
 }
 
@@ -171,7 +196,7 @@ pub(crate) fn changed(
     dot: Dot,
     later_than: impl FnMut(Hlc) -> Hlc,
 ) -> Result<(Facts, bool), UpdateRefusal> {
-    changed_part(held, 0, update, dot, later_than)
+    changed_part(held, 0, update, dot, CounterRemovals::Shares, later_than)
 }
 
 /// As [`changed`], for an encoded value. It decodes only the facts at the paths that the update names.
@@ -179,15 +204,16 @@ pub(crate) fn changed_in_place(
     held: &Msg<Facts>,
     update: Update,
     dot: Dot,
+    counter_removals: CounterRemovals,
     later_than: impl FnMut(Hlc) -> Hlc,
 ) -> Result<(Msg<Facts>, bool), UpdateRefusal> {
     let removed = update.removals.iter().map(|removal| held.indexes_of(&removal.place, true));
-    let stated =
-        update.steps.iter().map(|step| held.indexes_of(&step.place, matches!(step.what, What::Assign(_))));
+    let has_subtree = |what: &What| matches!(what, What::Assign(_) | What::Count(_));
+    let stated = update.steps.iter().map(|step| held.indexes_of(&step.place, has_subtree(&step.what)));
     let splice = Splice::new(held, removed.chain(stated).collect());
 
     let (part, return_value) =
-        changed_part(splice.selection(), splice.other_bytes(), update, dot, later_than)?;
+        changed_part(splice.selection(), splice.other_bytes(), update, dot, counter_removals, later_than)?;
     Ok((splice.replace(part), return_value))
 }
 
@@ -197,9 +223,11 @@ fn changed_part(
     other_bytes: usize,
     update: Update,
     dot: Dot,
+    counter_removals: CounterRemovals,
     mut later_than: impl FnMut(Hlc) -> Hlc,
 ) -> Result<(Facts, bool), UpdateRefusal> {
-    let Update { seen, removals, steps, precision, return_value, bytes_max } = update;
+    let Update { mut seen, removals, steps, precision, return_value, bytes_max } = update;
+    let seen_totals = seen.as_mut().map(take_totals).unwrap_or_default();
     let is_blind = seen.is_none();
     let bytes_before = held.bytes() + other_bytes;
     let known = seen.as_ref().map_or(0, |seen| seen.get(dot.actor));
@@ -207,6 +235,9 @@ fn changed_part(
         return Err(UpdateRefusal::ContextAhead);
     }
     let mut draft = Draft::new(held, dot, seen);
+    if counter_removals == CounterRemovals::Amounts {
+        draft.keep_resets(seen_totals);
+    }
     let assignments = steps.iter().filter(|step| matches!(step.what, What::Assign(_))).count();
     let deferred_bytes = draft.deferred_bytes(removals.len() + assignments);
     if deferred_bytes > bytes_max.max(bytes_before as u64) {
@@ -260,7 +291,7 @@ impl Handle<Restore> for DtVnode {
         }
         let mut draft = Draft::new(held, dot, Some(seen));
         draft.remove(&[]);
-        for (place, holds) in facts::at_once(facts) {
+        for (place, holds) in facts::at_once(&facts) {
             draft.state(place, holds);
         }
         ctx.put(&draft.finish());

@@ -12,9 +12,9 @@ pub use handles::{CounterKey, GsetKey, HllKey, MapKey, SetKey};
 pub use list::{ListError, Names};
 
 use crate::{
-    command::{Update, Updated},
+    command::{CounterUpdate, Update, Updated},
     context::Context,
-    facts::{ArchivedFacts, At, FactPlace},
+    facts::{ArchivedFacts, At, FactPlace, resets::take_totals},
     key::Key,
     kinds::{Change, Kind, PRECISION_DEFAULT, Value},
     limits,
@@ -121,11 +121,25 @@ impl Client {
         Self { service: cluster.service(), cluster: cluster.clone(), buckets, config, budget }
     }
 
-    /// Returns a key's row key, encoded for the placement of its bucket type.
+    /// Whether all members count the resets of counters.
+    fn has_resets(&self) -> bool {
+        self.service.member_without::<CounterUpdate>().is_none()
+    }
+
+    /// Returns a value, with a context that tells a removal how much each counter had.
+    fn fetched(&self, facts: &ArchivedFacts, kind: Kind) -> Option<Fetched> {
+        let mut fetched = Fetched::of(facts, kind)?;
+        if matches!(kind, Kind::Counter | Kind::Map) && self.has_resets() {
+            facts.add_totals(&mut fetched.context.0);
+        }
+        Some(fetched)
+    }
+
     fn is_moving(&self, key: &Key) -> bool {
         self.buckets.props_of_row(key.unplaced_row()).is_some_and(|props| props.is_moving())
     }
 
+    /// Returns a key's row key, encoded for the placement of its bucket type.
     fn row(&self, key: &Key) -> Bytes {
         self.buckets.place_bytes(key.unplaced_row())
     }
@@ -149,7 +163,7 @@ impl Client {
         options: Options,
     ) -> Result<Option<Fetched>, RequestError> {
         let found = self.service.read(self.row(key)).options(options).await?;
-        Ok(found.item.and_then(|facts| Fetched::of(&facts, kind)))
+        Ok(found.item.and_then(|facts| self.fetched(&facts, kind)))
     }
 
     /// Updates a value, creating it if necessary. Returns the new value if `return_value` is set.
@@ -234,7 +248,7 @@ impl Client {
         asked: UpdateOptions,
     ) -> Result<Option<Fetched>, UpdateError> {
         let value_bytes_max = self.config.value_bytes_max.min(VALUE_BYTES_MAX);
-        let update = Update {
+        let mut update = Update {
             precision: asked.precision,
             return_value: asked.return_value,
             bytes_max: value_bytes_max,
@@ -244,11 +258,20 @@ impl Client {
         let options = Options { retry_elsewhere: update.may_be_done_twice(), ..asked.options.clone() };
         // A new owner may lack the value that the reply shows, or that a removal without a context means.
         let needs_history = update.return_value || !update.removals.is_empty();
-        let request = self.service.update(self.row(key), update).options(options);
-        let request = if needs_history && self.is_moving(key) { request.by_first_owner() } else { request };
-        match request.await {
+        let by_first_owner = needs_history && self.is_moving(key);
+
+        let reply = if update.concerns_counters() && self.has_resets() {
+            let request = self.service.update(self.row(key), CounterUpdate { update }).options(options);
+            if by_first_owner { request.by_first_owner() } else { request }.await
+        } else {
+            // An earlier release would store the totals with every removal.
+            _ = update.seen.as_mut().map(take_totals);
+            let request = self.service.update(self.row(key), update).options(options);
+            if by_first_owner { request.by_first_owner() } else { request }.await
+        };
+        match reply {
             Ok(Updated::Done) => Ok(None),
-            Ok(Updated::Facts(facts)) => Ok(Fetched::of(&Msg::new(&facts), kind)),
+            Ok(Updated::Facts(facts)) => Ok(self.fetched(&Msg::new(&facts), kind)),
             Ok(Updated::Refused(refusal)) => Err(UpdateError::refused(refusal, value_bytes_max)),
             // An earlier attempt succeeded and reached its quorum. Only the reply was lost.
             Err(RequestError::Repeated) if !asked.return_value => Ok(None),

@@ -43,11 +43,12 @@ impl Difference<'_> {
             return None;
         }
 
-        let from = at_once(self.from.clone());
-        let mut to = at_once(self.to.clone());
-        let present = at_once(held.clone());
+        let from = at_once(self.from);
+        let mut to = at_once(self.to);
+        let present = at_once(&held);
         let places: BTreeSet<Vec<u8>> = from.keys().chain(to.keys()).cloned().collect();
 
+        let counted = [self.from, &held].map(Facts::net_facts);
         let mut draft = Draft::new(held.clone(), dot, None);
         for place in places {
             let [old, now] =
@@ -60,12 +61,12 @@ impl Difference<'_> {
 
             let is_untouched = now == old
                 && (self.undoes_ms.is_some()
-                    || facts_at(&held, &place).all(|fact| self.from.vector.covers(fact.dot)));
+                    || facts_at(&held.facts, &place).all(|fact| self.from.vector.covers(fact.dot)));
             match (PlaceValue::count(&old, &new), target) {
                 (Some(_), None) if is_untouched => draft.remove(&place),
                 // A client has removed the counter too.
                 (Some(_), None) if now.is_none() => {}
-                (Some(_), _) if !self.has_shares(&held, &place) => return None,
+                (Some(_), _) if !self.has_shares(&counted, &place) => return None,
                 (Some(by), _) => compensate(&mut draft, place, by),
                 (None, Some(holds)) if is_untouched => draft.state(place, holds),
                 (None, None) if is_untouched => draft.retract(&place),
@@ -88,16 +89,16 @@ impl Difference<'_> {
     }
 
     /// Whether `held` still counts what `from` has counted at a path. A compensation for a removed amount would invent a value.
-    fn has_shares(&self, held: &Facts, place: &[u8]) -> bool {
+    fn has_shares(&self, [from, held]: &[Vec<Fact>; 2], place: &[u8]) -> bool {
         if self.undoes_ms.is_some() {
-            return facts_at(self.from, place).next().is_none() || facts_at(held, place).next().is_some();
+            return facts_at(from, place).next().is_none() || facts_at(held, place).next().is_some();
         }
         let includes = |later: &Fact, share: &Fact| {
             let totals = later.totals().zip(share.totals());
             later.dot.actor == share.dot.actor
                 && totals.is_some_and(|(now, then)| now.0 >= then.0 && now.1 >= then.1)
         };
-        facts_at(self.from, place).all(|share| facts_at(held, place).any(|later| includes(later, share)))
+        facts_at(from, place).all(|share| facts_at(held, place).any(|later| includes(later, share)))
     }
 }
 
@@ -106,7 +107,7 @@ impl Facts {
     #[must_use]
     pub fn content(&self) -> Vec<u8> {
         let mut content = Vec::new();
-        for (place, holds) in at_once(self.clone()) {
+        for (place, holds) in at_once(self) {
             put_place(&mut content, &place);
             match PlaceValue::of(holds.as_ref()) {
                 PlaceValue::Count(count) => put_place(&mut content, &count.to_le_bytes()),
@@ -150,9 +151,9 @@ fn next_counter(seen: &Facts, at_ms: u64) -> u64 {
     at_ms.max((seen.vector.get(RESTORER) >> HASH_BITS) + 1) << HASH_BITS
 }
 
-fn facts_at<'a>(facts: &'a Facts, place: &'a [u8]) -> impl Iterator<Item = &'a Fact> {
-    let first = facts.facts.partition_point(|fact| &fact.place[..] < place);
-    facts.facts[first..].iter().take_while(move |fact| fact.place == place)
+fn facts_at<'a>(facts: &'a [Fact], place: &'a [u8]) -> impl Iterator<Item = &'a Fact> {
+    let first = facts.partition_point(|fact| &fact.place[..] < place);
+    facts[first..].iter().take_while(move |fact| fact.place == place)
 }
 
 fn compensate(draft: &mut Draft, place: Vec<u8>, by: i128) {

@@ -1,7 +1,11 @@
 //! An update in progress: the facts that it removes and adds. All new facts share one dot, so they replicate
 //! atomically.
 
-use super::{ENTRY_BYTES, Fact, Facts, Holds, Removed, beyond, folding::FoldPlan};
+use super::{
+    ENTRY_BYTES, Fact, Facts, Holds, Removed, beyond,
+    folding::FoldPlan,
+    resets::{self, CounterRemoval, RESETS_PLACE},
+};
 use rondel_core::causal::{Dot, Entries, VersionVector};
 use std::{collections::BTreeMap, ops::Range};
 
@@ -14,6 +18,10 @@ pub(crate) struct Draft {
     seen: Option<VersionVector>,
     /// The entries of the context that are ahead of the local version vector.
     ahead: VersionVector,
+    /// The totals in the context, if the update keeps resets and markers.
+    seen_totals: Option<VersionVector>,
+    /// The value's resets, with those of the update.
+    resets: VersionVector,
     plans: Vec<FoldPlan>,
     /// For each fact, whether the update removes it.
     gone: Vec<bool>,
@@ -30,7 +38,14 @@ impl Draft {
         };
         let ahead = seen.iter().flat_map(VersionVector::iter).filter(is_ahead).collect();
         let gone = vec![false; facts.facts.len()];
-        Self { facts, dot, seen, ahead, plans, gone, stated: BTreeMap::new() }
+        let resets = VersionVector::new();
+        Self { facts, dot, seen, ahead, seen_totals: None, resets, plans, gone, stated: BTreeMap::new() }
+    }
+
+    /// Lets the update keep [`resets`], given the totals in its context.
+    pub(crate) fn keep_resets(&mut self, seen_totals: VersionVector) {
+        self.seen_totals = Some(seen_totals);
+        self.resets = self.facts.resets();
     }
 
     /// Whether this replica has a fact at or below a path.
@@ -50,6 +65,8 @@ impl Draft {
             self.gone[at] |= self.seen.as_ref().is_none_or(|seen| seen.covers(dot));
         }
 
+        self.reset_counters(place);
+
         // Another replica may be folding the removed shares right now.
         let mut seen = self.ahead.clone();
         for plan in &self.plans {
@@ -62,6 +79,24 @@ impl Draft {
         if !seen.is_empty() {
             self.facts.removed.push(Removed { place: place.to_vec(), seen });
         }
+    }
+
+    /// Records the amounts that a removal has seen, since another replica may continue the removed shares.
+    fn reset_counters(&mut self, place: &[u8]) {
+        let Some(totals) = self.seen_totals.as_ref().filter(|_| resets::may_have_counters(place)) else {
+            return;
+        };
+        let is_covered = |dot| self.seen.as_ref().is_none_or(|seen| seen.covers(dot));
+        let shares = resets::shares(&self.facts.facts[self.below(place)]);
+
+        let removal = CounterRemoval {
+            place,
+            shares: shares.into_iter().map(|share| (share, is_covered(share.dot))).collect(),
+            context: self.seen.as_ref().map(|dots| (dots, totals)),
+            coordinator: self.dot.actor,
+        };
+        let added = removal.resets(&self.resets);
+        self.resets.merge(&added);
     }
 
     /// Removes the local facts at a path, but none below it.
@@ -96,8 +131,23 @@ impl Draft {
     pub(crate) fn state_own(&mut self, place: Vec<u8>, holds: Holds) {
         if let Some(at) = self.open_share(&place) {
             self.gone[at] = true;
+            self.continue_series(&place, self.facts.facts[at].dot);
         }
         self.stated.insert(place, Some(Box::new(holds)));
+    }
+
+    /// Marks the new share of a counter as the successor of the one with the dot `replaced`.
+    fn continue_series(&mut self, counter: &[u8], replaced: Dot) {
+        let is_marker = |fact: &Fact| fact.dot == replaced && fact.place.len() > counter.len();
+        let marker = match self.below(counter).find(|at| is_marker(&self.facts.facts[*at])) {
+            Some(at) => {
+                self.gone[at] = true;
+                self.facts.facts[at].place.clone()
+            }
+            None if self.seen_totals.is_some() => resets::marker_place(counter, replaced.counter),
+            None => return,
+        };
+        self.stated.insert(marker, None);
     }
 
     /// Returns the index of the actor's latest share of a counter, unless it is removed or sealed for a fold.
@@ -109,7 +159,12 @@ impl Draft {
 
     /// The facts after the update.
     pub(crate) fn finish(self) -> Facts {
-        let Self { facts: Facts { mut vector, mut facts, removed }, dot, gone, stated, .. } = self;
+        let Self { facts: Facts { mut vector, mut facts, mut removed }, dot, gone, stated, resets, .. } =
+            self;
+        if !resets.is_empty() {
+            removed.push(Removed { place: RESETS_PLACE.to_vec(), seen: resets });
+        }
+
         let mut gone = gone.into_iter();
         facts.retain(|_| !gone.next().unwrap_or(false));
         if !stated.is_empty() {

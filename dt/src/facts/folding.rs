@@ -16,12 +16,14 @@ use super::{
     ArchivedFact, ArchivedFacts, ArchivedHolds, Fact, Facts, Holds, Removed, beyond,
     history::{covering, is_long},
     put_dot, put_place, put_vector,
+    resets::{is_totals, shares, split_marker},
 };
 use rondel_core::{
     causal::{Actor, Dot, Entries, Incarnation, VersionVector},
     proto::Msg,
     vnode::Digest,
 };
+use std::collections::BTreeMap;
 
 /// A counter with more shares is folded, if its value has a long version vector.
 const SHARES_MAX: usize = 8;
@@ -69,22 +71,26 @@ impl FoldPlan {
             Some((up.checked_add(more_up)?, down.checked_add(more_down)?))
         };
 
-        let mut folded = Vec::new();
-        for counter in value.facts.chunk_by(|one, other| one.place == other.place) {
+        let counted = value.net_facts();
+        let mut sums = BTreeMap::new();
+        for counter in counted.chunk_by(|one, other| one.place == other.place) {
             let mut shares = counter.iter().filter_map(sealed_totals);
             let is_worthwhile = shares.clone().count() > 1;
-            let Some((up, down)) = shares.try_fold((0, 0), add).filter(|_| is_worthwhile) else {
-                folded.extend_from_slice(counter);
-                continue;
-            };
-
-            let start = folded.len();
-            let holds = Some(Box::new(Holds::Counted { up, down }));
-            folded.push(Fact { place: counter[0].place.clone(), dot: self.dot, holds });
-            folded.extend(counter.iter().filter(|fact| sealed_totals(fact).is_none()).cloned());
-            folded[start..].sort_by_key(|fact| fact.dot);
+            if let Some(sum) = shares.try_fold((0, 0), add).filter(|_| is_worthwhile) {
+                sums.insert(&counter[0].place[..], sum);
+            }
         }
-        value.facts = folded;
+
+        let is_folded = |fact: &Fact| {
+            let counter = split_marker(&fact.place).map_or(&fact.place[..], |(counter, _)| counter);
+            self.sealed.covers(fact.dot) && sums.contains_key(counter)
+        };
+        value.facts.retain(|fact| !is_folded(fact));
+        for (place, (up, down)) in sums {
+            let holds = Some(Box::new(Holds::Counted { up, down }));
+            value.facts.push(Fact { place: place.to_vec(), dot: self.dot, holds });
+        }
+        value.facts.sort_by(|one, other| one.place.cmp(&other.place).then(one.dot.cmp(&other.dot)));
         value.vector.add(self.dot);
     }
 }
@@ -113,9 +119,10 @@ impl ArchivedFacts {
         dots.any(|dot| is_fold(dot.actor) && !context.covers(dot))
     }
 
-    /// Whether all deferred removals, if there are any, only concern folds.
-    pub(crate) fn defers_only_folds(&self) -> bool {
-        self.removed.iter().all(|removed| removed.seen.to_vector().iter().all(|(actor, _)| is_fold(actor)))
+    /// Whether a deferred removal waits for an update. Folds and resets are stored as such removals too.
+    pub(crate) fn awaits_updates(&self) -> bool {
+        let is_update = |(actor, _)| !is_fold(actor) && !is_totals(actor);
+        self.removed.iter().any(|removed| removed.seen.to_vector().iter().any(is_update))
     }
 
     pub(super) fn plans(&self) -> impl Iterator<Item = FoldPlan> {
@@ -210,6 +217,11 @@ fn checksum(value: &ArchivedFacts) -> Dot {
         for share in value.shares().filter(|share| plan.sealed.covers(share.dot())) {
             put_place(&mut hashed, &share.place);
             put_dot(&mut hashed, share.dot());
+        }
+
+        let Some(resets) = value.archived_resets() else { continue };
+        for share in shares(&value.facts).iter().filter(|share| plan.sealed.covers(share.dot)) {
+            hashed.extend(share.remaining(resets).into_iter().flat_map(u64::to_le_bytes));
         }
     }
     dot_of_hash(&hashed, CHECKSUM_BIRTH)

@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Version vectors with up to this many actors are not pruned: keeping them is cheaper.
 const ACTORS_MAX: usize = 16;
 
-/// Returns the prunable entries of a long version vector: the last dot of each actor without a fact or a planned fold.
+/// Returns the prunable entries of a long version vector: the last dot of each actor without a fact or a planned fold,
+/// and the resets that apply to no share.
 pub(crate) fn history(facts: &ArchivedFacts) -> Vec<Dot> {
     if !is_long(facts) {
         return Vec::new();
@@ -22,6 +23,7 @@ pub(crate) fn history(facts: &ArchivedFacts) -> Vec<Dot> {
         .map(ArchivedFact::dot)
         .chain(facts.plans().map(|plan| plan.dot))
         .map(|dot| dot.actor)
+        .chain(facts.used_resets())
         .collect();
     let dots = seen(facts).iter().map(|(actor, counter)| Dot { actor, counter }).collect::<Vec<_>>();
     dots.into_iter().filter(|dot| !live.contains(&dot.actor)).collect()

@@ -21,6 +21,7 @@ pub(crate) mod folding;
 mod history;
 mod place;
 mod reading;
+pub(crate) mod resets;
 mod splice;
 
 pub(crate) use delta::{Delta, diff, join};
@@ -233,9 +234,9 @@ fn last_issued<'a, E: Entries + 'a>(vector: &E, removed: impl Iterator<Item = &'
 }
 
 /// Combines the facts of all actors into one payload per path.
-pub(crate) fn at_once(facts: Facts) -> BTreeMap<Vec<u8>, Option<Holds>> {
+pub(crate) fn at_once(facts: &Facts) -> BTreeMap<Vec<u8>, Option<Holds>> {
     let mut all: BTreeMap<Vec<u8>, Option<Holds>> = BTreeMap::new();
-    for Fact { place, holds, .. } in facts.facts {
+    for Fact { place, holds, .. } in facts.net_facts() {
         let here = all.entry(place).or_default();
         *here = match (here.take(), holds.map(|holds| *holds)) {
             (Some(one), Some(other)) => Some(one.and(other)),
@@ -339,6 +340,10 @@ fn beyond(vector: &VersionVector, mut removed: Vec<Removed>) -> Vec<Removed> {
                 said.push(Removed { place, seen });
             }
         }
+    }
+
+    if let Some(stored) = said.iter_mut().rfind(|removed| removed.place == resets::RESETS_PLACE) {
+        stored.seen = resets::without_earlier_series(&stored.seen);
     }
     said
 }

@@ -24,7 +24,13 @@ fn dot(who: u64, counter: u64) -> Dot {
 
 /// Applies an update to a replica. Timestamps follow the latest one seen, as with a lagging clock.
 fn update(held: &Facts, update: Update, dot: Dot) -> Result<Facts, UpdateRefusal> {
-    let in_place = changed_in_place(&Msg::new(held), update.clone(), dot, |seen| Hlc(seen.0 + 1));
+    let in_place = changed_in_place(
+        &Msg::new(held),
+        update.clone(),
+        dot,
+        crate::vnode::CounterRemovals::Shares,
+        |seen| Hlc(seen.0 + 1),
+    );
     let decoded = changed(held.clone(), update, dot, |seen| Hlc(seen.0 + 1)).map(|(facts, _)| facts);
 
     assert_eq!(in_place.ok().map(|(facts, _)| facts), decoded.as_ref().ok().map(Msg::new));

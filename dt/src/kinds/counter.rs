@@ -3,14 +3,14 @@
 //! The value is the sum over all actors. An update replaces only its own actor's fact, so concurrent updates all count,
 //! and a fact that arrives twice counts once.
 //!
-//! A removal drops the facts that its context covers. If an actor updates concurrently, its whole total survives, as in
-//! Riak.
+//! A removal drops the facts that its context covers. If an actor updates concurrently, its fact survives, and the
+//! removal's [reset](crate::facts::resets) is subtracted from it.
 //!
 //! [Folding](crate::facts::folding) bounds the number of facts.
 //!
 //! Source: the PN-counter \[CRDT §3.1.3\].
 
-use crate::facts::{ArchivedHolds, At, Draft, Holds};
+use crate::facts::{At, Draft, Holds};
 
 /// An actor's total would exceed 64 bits. Nothing was counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,11 +28,5 @@ pub(crate) fn count(draft: &mut Draft, place: Vec<u8>, by: i64) -> Result<(), Fu
 
 /// Returns the counter's value.
 pub(super) fn read(at: At<'_>) -> i128 {
-    let parts = at.own().filter_map(|fact| match fact.holds() {
-        Some(ArchivedHolds::Counted { up, down }) => {
-            Some(i128::from(up.to_native()) - i128::from(down.to_native()))
-        }
-        _ => None,
-    });
-    parts.sum()
+    at.sum()
 }

@@ -1,8 +1,7 @@
 //! Observed-remove maps. A field is identified by name and type, and its value is the facts below its path.
 //!
 //! A field exists while it has a fact, and every change to a field leaves one. A removal drops the facts that its
-//! context covers, so concurrent changes survive. For a counter, the concurrent actor's whole total survives: see
-//! [`counter`](super::counter). Nested maps behave alike, since all types share one merge.
+//! context covers, so concurrent changes survive. Nested maps behave alike, since all types share one merge.
 //!
 //! Source: the map of causal types that share one context \[Delta\].
 

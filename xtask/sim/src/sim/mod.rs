@@ -225,7 +225,7 @@ fn many(options: &Options) -> anyhow::Result<()> {
     };
     let last_seed = options.from.wrapping_add(runs.saturating_sub(1));
     let replay = options.replay.then(|| Replay::start(last_seed, &options.flags())).transpose()?;
-    let swept = sweep::sweep(&limits, &|progress| println!("{progress}"))?;
+    let swept = sweep::sweep(&limits, &print_progress)?;
     let replayed = replay.map_or(Ok(()), |replay| replay.finish(swept.last_trace_hash.as_ref()));
 
     println!("{swept}");
@@ -264,6 +264,12 @@ fn many(options: &Options) -> anyhow::Result<()> {
 }
 
 /// Prints a table, unless it has only its header.
+/// Names the failed seeds, so that they can be examined while a long sweep goes on.
+fn print_progress(swept: &sweep::SweepReport) {
+    let seeds = Vec::from_iter(swept.failed.iter().map(|(plan, _)| plan.seed));
+    if seeds.is_empty() { println!("{swept}") } else { println!("{swept}; failed: {seeds:?}") }
+}
+
 fn print_table(table: &impl ToString) {
     let text = table.to_string();
     if text.contains('\n') {

@@ -117,7 +117,7 @@ impl Client<'_> {
         if profile.has_blind_puts && rng.chance(0.2) {
             return self.write(Update { is_conditional, ..self.new_put(key, None) }).await;
         }
-        let deletes = self.workload.allows_racing_deletes(key) && rng.chance(0.25);
+        let deletes = rng.chance(0.25);
         match self.read(key).await? {
             Ok(read) if deletes && !read.versions.is_empty() => self.delete(key, read).await,
             Ok(read) => self.write(Update { is_conditional, ..self.new_put(key, Some(read)) }).await,
@@ -193,15 +193,8 @@ impl Client<'_> {
             self.excuse_if_known(key, began, self.describe(what, &problem))?;
         }
 
-        // The manual admits a remainder after a race, and after a delete that has reached only a fallback.
-        let is_wrong = *remainder != 0
-            && self.site.run.scenario.has_current_reads()
-            && self
-                .site
-                .record(self.workload, key, |record| !record.is_suspended && !record.has_raced_delete(began));
-        if is_wrong {
-            let problem =
-                format!("the counter keeps {remainder} of deleted updates, although no update has raced");
+        if *remainder != 0 {
+            let problem = format!("the counter has {remainder} beyond the sum of its updates");
             self.excuse_if_known(key, began, self.describe(what, &problem))?;
         }
         Ok(())
@@ -377,6 +370,8 @@ impl Client<'_> {
     fn begin_write(&self, update: &Update) -> Write {
         let semantics = self.workload.profile().semantics;
         let only_adds = semantics == Semantics::Accumulating && update.version.is_some();
+        // A node sends an addition to a set to a second coordinator, but no increment.
+        let adds_to_set = only_adds && self.workload.profile().data == DataKind::Sets;
         let replaces = update.read.as_ref().filter(|_| !only_adds).map(|read| read.versions.clone());
 
         Write {
@@ -385,7 +380,8 @@ impl Client<'_> {
             read_at: update.read.as_ref().map_or(self.now(), |read| read.began),
             follows: self.follows(update),
             outcome: WriteOutcome::Unknown,
-            may_be_repeated: matches!(semantics, Semantics::Siblings | Semantics::LastWriteWins),
+            may_be_repeated: adds_to_set
+                || matches!(semantics, Semantics::Siblings | Semantics::LastWriteWins),
         }
     }
 

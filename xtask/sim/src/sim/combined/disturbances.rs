@@ -12,6 +12,8 @@ pub(super) enum Disturbance {
     WrongClock,
     /// A rewind, an undo or a restore writes to this bucket.
     Rewind(&'static str),
+    /// Writes of clients to this key in this bucket may overlap those of a rewind, an undo or a restore.
+    RacedRewind(&'static str, Key),
     /// A delete of this key in this bucket has run on a replica that lacked some of its versions. A checkpoint forgets it.
     PartialDelete(&'static str, Key),
 }

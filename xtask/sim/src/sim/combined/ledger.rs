@@ -114,8 +114,6 @@ pub(super) struct KeyRecord {
     pub(super) last_write_at: Duration,
     /// The versions that the key may have had before its checkpoint.
     earlier_versions: Versions,
-    /// Whether an update has overlapped the last delete before the checkpoint.
-    had_raced_delete: bool,
 }
 
 impl Ledger {
@@ -146,14 +144,12 @@ impl KeyRecord {
             resumed_at: None,
             last_write_at: Duration::ZERO,
             earlier_versions: Versions::new(),
-            had_raced_delete: false,
         }
     }
 
     /// Makes `versions` the key's certain state, and forgets its writes.
     pub(super) fn set_checkpoint(&mut self, versions: Versions) {
         self.earlier_versions = self.written_versions();
-        self.had_raced_delete = self.has_raced_delete(Duration::MAX);
 
         self.checkpoint = versions;
         self.writes.clear();
@@ -181,23 +177,6 @@ impl KeyRecord {
     pub(super) fn last_put_at(&self, versions: &Versions) -> Duration {
         let puts = self.possible_writes().filter(|it| it.version.is_some_and(|it| versions.contains(&it)));
         puts.map(|put| put.read_at).max().unwrap_or_default()
-    }
-
-    /// Whether an update has overlapped the last delete before a read that `began` then, or a later delete.
-    pub(super) fn has_raced_delete(&self, began: Duration) -> bool {
-        let deletes = || self.possible_writes().filter(|write| write.version.is_none());
-        let last =
-            deletes().filter(|delete| delete.is_acknowledged_by(began)).map(|delete| delete.read_at).max();
-
-        let overlaps = |delete: &Write, update: &Write| {
-            let is_deleted = update.version.is_none_or(|version| delete.replaces.contains(&version));
-            !is_deleted
-                && !update.is_acknowledged_by(delete.read_at)
-                && !delete.is_acknowledged_by(update.read_at)
-        };
-        let mut relevant = deletes().filter(|delete| Some(delete.read_at) >= last);
-        last.is_none() && self.had_raced_delete
-            || relevant.any(|delete| self.possible_writes().any(|update| overlaps(delete, update)))
     }
 
     /// Checks that the condition of a put may have been false: the key had a value, or had changed `since` it was read.

@@ -139,8 +139,7 @@ async fn change_across_nodes(client: Client<'_>, key: Key, rng: &mut Rng) -> Che
     }
 
     let Some(node) = site.any_serving(rng) else { return Ok(()) };
-    let deletes = !read.versions.is_empty() && client.workload.allows_racing_deletes(key);
-    if deletes && (Client { node: &node, ..client }).delete(key, read).await?.is_err() {
+    if !read.versions.is_empty() && (Client { node: &node, ..client }).delete(key, read).await?.is_err() {
         return Ok(());
     }
 

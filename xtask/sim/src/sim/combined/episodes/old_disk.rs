@@ -47,7 +47,7 @@ impl Driver {
 
         for client in self.site.clients(&node, Contract::ALL_OWNERS).filter(is_collected) {
             let profile = client.workload.profile();
-            for key in (0..KEYS).filter(|key| client.workload.allows_racing_deletes(*key)) {
+            for key in 0..KEYS {
                 let read = client.retry(async || client.read(key).await).await?;
                 if !read.versions.is_empty() {
                     client.require("a delete", client.delete(key, read).await?)?;

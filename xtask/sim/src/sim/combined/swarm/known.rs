@@ -29,12 +29,6 @@ pub(crate) struct Evidence {
 }
 
 pub(super) static KNOWN_FAILURES: &[KnownFailure] = &[
-    // An owner that the delete has not reached stores its old share under a new dot.
-    KnownFailure {
-        name: "deleted-counter-returns",
-        symptoms: &["of deleted updates, although no update has raced"],
-        has_cause: |_, _| true,
-    },
     // A name is taken for a date.
     KnownFailure {
         name: "thinned-name-selects-an-older-backup",
@@ -54,6 +48,17 @@ pub(super) static KNOWN_FAILURES: &[KnownFailure] = &[
         name: "rewind-revives-deleted-crdts",
         symptoms: &["revives a CRDT that a client has deleted"],
         has_cause: |_, _| true,
+    },
+    // A delete that overlaps a rewind removes the amounts that the rewind compensates, but not the compensation.
+    KnownFailure {
+        name: "rewind-compensates-a-deleted-counter",
+        symptoms: &["beyond the sum of its updates"],
+        has_cause: |run, it| {
+            run.was_disturbed(
+                Disturbance::RacedRewind(it.bucket, it.key),
+                Duration::ZERO..=run.control.elapsed(),
+            )
+        },
     },
     // A rewind takes any object of the right size for its own copy of a multipart upload.
     KnownFailure {

@@ -14,7 +14,6 @@ use crate::sim::{
     tally,
 };
 use async_trait::async_trait;
-use parking_lot::Mutex;
 use rondel_backup::RowContent;
 use rondel_core::{
     feed::{FeedDefinition, FeedError, RawChange},
@@ -23,49 +22,25 @@ use rondel_core::{
     vnode::Vnode as _,
 };
 use rondel_dt::{Change, Context, DtVnode, Facts, Fetched, Kind, UpdateOptions, Value};
-use std::collections::BTreeMap;
 
 pub(in crate::sim::combined) const MAPS: &str = "maps";
-
-/// The maps that clients delete. The counters of the others are always exact.
-const DELETED_MAPS: [Key; 3] = [1, 2, 3];
 
 pub(super) struct Crdts {
     bucket: &'static str,
     kind: Kind,
-    /// The updates that deletes of each key have covered.
-    deleted: Mutex<BTreeMap<Key, Versions>>,
 }
 
 impl Crdts {
     pub(super) fn maps() -> Self {
-        Self { bucket: MAPS, kind: Kind::Map, deleted: Mutex::default() }
+        Self { bucket: MAPS, kind: Kind::Map }
     }
 
     pub(super) fn sets() -> Self {
-        Self { bucket: "sets", kind: Kind::Set, deleted: Mutex::default() }
+        Self { bucket: "sets", kind: Kind::Set }
     }
 
     fn key(&self, key: Key) -> rondel_dt::Key {
         rondel_dt::Key::new("default", self.bucket, key.to_string()).expect("the names are short")
-    }
-
-    fn reading(&self, key: Key, found: Option<Fetched>) -> Result<Reading, Failure> {
-        let Some(Fetched { value, context }) = found else { return Ok(Reading::default()) };
-        let (versions, remainder) = contents(value)?;
-
-        // An actor that has missed a delete keeps its whole share, with the amounts of the deleted updates.
-        if remainder != 0 {
-            let deleted = self.deleted.lock().get(&key).cloned().unwrap_or_default();
-            let lowest: i128 = deleted.iter().map(|version| amount(version).min(0)).sum();
-            let highest: i128 = deleted.iter().map(|version| amount(version).max(0)).sum();
-            if !(lowest..=highest).contains(&remainder) {
-                return Err(Failure::Wrong(format!(
-                    "the counter has {remainder} more than {versions:?} give"
-                )));
-            }
-        }
-        Ok(Reading { versions, remainder, context: Some(context.to_bytes()), ..Reading::default() })
     }
 
     /// Takes the steps of a listener for a delete without a context.
@@ -94,8 +69,8 @@ impl Crdts {
         Ok(Receipt::DeletedOrAbsent)
     }
 
-    fn stored_versions(&self, key: Key, facts: Option<Msg<Facts>>) -> Result<Versions, Failure> {
-        Ok(self.reading(key, facts.and_then(|facts| Fetched::from_facts(&facts, self.kind)))?.versions)
+    fn stored_versions(&self, facts: Option<Msg<Facts>>) -> Result<Versions, Failure> {
+        Ok(reading(facts.and_then(|facts| Fetched::from_facts(&facts, self.kind)))?.versions)
     }
 }
 
@@ -118,7 +93,7 @@ impl Workload for Crdts {
     }
 
     async fn read(&self, node: &Node, key: Key, quorum: Quorum) -> Result<Reading, Failure> {
-        self.reading(key, node.dt.fetch(&self.key(key), self.kind, options(quorum)).await?)
+        reading(node.dt.fetch(&self.key(key), self.kind, options(quorum)).await?)
     }
 
     async fn write(&self, node: &Node, update: Update, quorum: Quorum) -> Result<Receipt, Failure> {
@@ -136,11 +111,7 @@ impl Workload for Crdts {
                 node.dt.update(&key, &change, options).await.map(|_| Receipt::Stored(None))
             }
             None => {
-                let Reading { versions, context, .. } = update.read.unwrap_or_default();
-                if self.allows_racing_deletes(update.key) {
-                    self.deleted.lock().entry(update.key).or_default().extend(versions);
-                }
-
+                let context = update.read.and_then(|read| read.context);
                 let Some(context) = context else {
                     return self.delete_what_is_found(node, &key, quorum).await;
                 };
@@ -160,10 +131,6 @@ impl Workload for Crdts {
         update.is_delete_without_context()
     }
 
-    fn allows_racing_deletes(&self, key: Key) -> bool {
-        self.kind != Kind::Map || DELETED_MAPS.contains(&key)
-    }
-
     async fn list(&self, node: &Node, _: Option<u32>) -> Result<Vec<Key>, Failure> {
         let mut pages =
             node.dt.keys(b"default", self.bucket.as_bytes(), 3, None).map_err(Failure::refused)?;
@@ -180,7 +147,7 @@ impl Workload for Crdts {
 
     fn backed_up(&self, backup: &Backup, key: Key) -> Result<Versions, Failure> {
         let facts = backup.item(self.bucket, key).map(Msg::from_bytes).transpose();
-        self.stored_versions(key, facts.map_err(Failure::wrong)?)
+        self.stored_versions(facts.map_err(Failure::wrong)?)
     }
 
     fn saved(&self, content: &RowContent, _: &[u8]) -> Result<Versions, Failure> {
@@ -199,13 +166,18 @@ impl FeedSource for Crdts {
     }
 
     fn versions_in(&self, change: &RawChange) -> Result<Versions, Failure> {
-        let key = parse_key(&change.key[self.definition().prefix.len()..])?;
-        self.stored_versions(key, change.item().map_err(Failure::wrong)?)
+        self.stored_versions(change.item().map_err(Failure::wrong)?)
     }
 
     fn follows(&self, later: &RawChange, earlier: &RawChange) -> Result<bool, FeedError> {
         contains::<DtVnode>(later, earlier)
     }
+}
+
+fn reading(found: Option<Fetched>) -> Result<Reading, Failure> {
+    let Some(Fetched { value, context }) = found else { return Ok(Reading::default()) };
+    let (versions, remainder) = contents(value)?;
+    Ok(Reading { versions, remainder, context: Some(context.to_bytes()), ..Reading::default() })
 }
 
 /// Returns the updates in a value, and what its counter has beyond them. Each update is atomic, so a map's sets must agree.

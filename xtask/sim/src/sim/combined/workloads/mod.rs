@@ -73,11 +73,6 @@ pub(super) trait Workload: Send + Sync {
         true
     }
 
-    /// Whether clients may delete a key while others write to it.
-    fn allows_racing_deletes(&self, _key: Key) -> bool {
-        true
-    }
-
     /// Returns the keys that have a version in this [group](group_of), or any version.
     async fn list(&self, node: &Node, group: Option<u32>) -> Result<Vec<Key>, Failure>;
 
@@ -141,7 +136,7 @@ pub(super) struct Reading {
     pub(super) newest: Option<Version>,
     /// Whether that sibling has the expiry time of a touch.
     pub(super) is_touched: bool,
-    /// What a counter has beyond the sum of these versions. Deleted updates can explain it.
+    /// What a counter has beyond the sum of these versions.
     pub(super) remainder: i128,
     /// When the read was sent. The client sets it.
     pub(super) began: Duration,

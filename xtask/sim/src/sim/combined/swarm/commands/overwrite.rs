@@ -5,6 +5,7 @@
 
 use crate::sim::combined::{
     client::Contract,
+    disturbances::Disturbance,
     ledger::{Freshness, Key, KeyRecord, Versions},
     site::{CheckResult, within},
     swarm::{actions::Cost, operator::Operator},
@@ -51,6 +52,9 @@ impl<'a> Overwrite<'a> {
                 CheckResult::Ok(std::mem::replace(&mut record.is_suspended, true))
             });
             overwrite.unknown.extend(was_suspended?.then_some(key));
+            if !is_observed {
+                overwrite.note_race(key);
+            }
         }
         Ok(overwrite)
     }
@@ -60,6 +64,7 @@ impl<'a> Overwrite<'a> {
     pub(super) async fn end(self, is_clean: bool) -> CheckResult<Vec<KeyOutcome>> {
         let known = Vec::from_iter((0..KEYS).filter(|key| is_clean && !self.unknown.contains(key)));
         let found = self.hold_and_read(&known).await;
+        (0..KEYS).filter(|_| !is_clean).for_each(|key| self.note_race(key));
 
         let mut outcomes = Vec::new();
         for (key, after) in found {
@@ -104,6 +109,14 @@ impl<'a> Overwrite<'a> {
             }
         }
         found
+    }
+
+    fn note_race(&self, key: Key) {
+        let now = self.operator.now();
+        self.operator
+            .site
+            .run
+            .note_disturbance(Disturbance::RacedRewind(self.workload.profile().name, key), now..=now);
     }
 
     fn record<T>(&self, key: Key, access: impl FnOnce(&mut KeyRecord) -> T) -> T {
