@@ -113,6 +113,11 @@ impl SwarmPlan {
             // It would return as a new member.
             (leavers.is_disjoint(&damaged), "a member that leaves keeps its store"),
             (!revives, "the end of a fault does not restart a node that is to stay dead"),
+            // With its losses, that path can need longer than a deadline for one large value.
+            (
+                !self.knobs.is_on(Knob::LargeValues) || !self.knobs.is_on(Knob::DistanceMs),
+                "large values do not go to a distant node",
+            ),
             // A merge would convert them, which the knob forbids.
             (
                 !self.knobs.is_on(Knob::Btrees) || !self.has_action("merge"),
