@@ -9,6 +9,9 @@ use crate::{
 use rondel_proto::{boxed, id::NodeId};
 use std::fmt;
 
+/// How often a command plans before it gives up on a cluster that keeps changing.
+const PLANS_MAX: usize = 3;
+
 /// Stages, plans and commits the changes that an operator asks for.
 #[derive(Clone, Copy)]
 pub struct CommandExecutor<'a>(&'a Cluster);
@@ -189,11 +192,18 @@ impl<'a> CommandExecutor<'a> {
     #[boxed]
     pub async fn plan(self) -> Result<PlanReport, CommandError> {
         let operator = self.0.operator();
-        let view = operator.plan().await?;
-        let changes = self.changes_of(&view).await;
-        let register_loss = operator.planned_register_loss().await;
-        let obstacles = operator.planned_obstacles().await;
-        Ok(PlanReport { view, changes, obstacles, register_loss })
+        for _ in 0..PLANS_MAX {
+            let view = operator.plan().await?;
+            let changes = self.changes_of(&view).await;
+            let register_loss = operator.planned_register_loss().await;
+            let obstacles = operator.planned_obstacles().await;
+
+            // A plan that was outdated meanwhile has no obstacles, and would look harmless.
+            if operator.planned().await.is_some_and(|current| current.id == view.id) {
+                return Ok(PlanReport { view, changes, obstacles, register_loss });
+            }
+        }
+        Err(ChangeError::Undecided("the cluster keeps changing while the plan is checked".into()).into())
     }
 
     /// Returns the changes of a plan that has not been committed yet.

@@ -101,7 +101,8 @@ async fn bring(
     let partition = topology.partition(position);
     let slots = topology.slots(partition);
     let body = absorb_body(n, &item);
-    let (key, deadline) = (Bytes::from(key), shared.env.now() + WRITTEN_WITHIN);
+    let key = Bytes::from(key);
+    let deadline = shared.env.now() + WRITTEN_WITHIN;
     let owners: BTreeSet<Occupant> = slots.owners(n.into()).collect();
     let written = owners.iter().map(|owner| {
         let head = Head {

@@ -124,7 +124,9 @@ async fn step(
     let response = if touches { client.touch(key).await? } else { client.step(key, &mut rng).await? };
     // A node that has left the cluster meanwhile owes no answer.
     let has_left = matches!(&response, Err(Failure::Refused(why)) if why.contains("has left its cluster"));
-    let must_succeed = contract.is_faultless && !has_left && site.cluster.is_serving(node.number);
+    let is_shed = matches!(&response, Err(Failure::Refused(why)) if why.contains("is overloaded"))
+        && site.run.scenario.swarm.may_fill_stores();
+    let must_succeed = contract.is_faultless && !has_left && !is_shed && site.cluster.is_serving(node.number);
     let Err(violation) = client.require("a request", response) else { return Ok(()) };
     let evidence = Evidence { bucket: workload.profile().name, key, since: client.now() };
     if must_succeed { site.excuse_if_known(violation, evidence) } else { Ok(()) }

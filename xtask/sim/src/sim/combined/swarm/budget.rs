@@ -87,6 +87,12 @@ impl SwarmPlan {
         }
     }
 
+    /// Whether single rows exceed the backlog limit of a store, which then refuses writes until it has flushed.
+    pub(in crate::sim::combined) fn may_fill_stores(&self) -> bool {
+        let has_large_rows = self.knobs.is_on(Knob::LargeValues) || self.data.contains(&DataKind::Entities);
+        self.knobs.is_on(Knob::SmallStore) && has_large_rows
+    }
+
     fn rules(&self) -> Vec<(bool, &'static str)> {
         let leavers = self.nodes_with(Cost::Member);
         let dead = self.nodes_with(Cost::MemberAndStore);
