@@ -93,3 +93,23 @@ fn a_node_that_is_cut_off_does_not_take_a_change_for_one_that_is_already_made() 
         assert_eq!(majority.current().get("n").unwrap().properties, [1]);
     });
 }
+
+#[test]
+fn a_restarted_member_applies_the_changes_that_it_has_missed_before_it_serves() {
+    let sim = Sim::new(84);
+    let cluster = TestCluster::new(&sim, Shape::of(5), |node| node.table::<Count>(Storage::Durable));
+    sim.run_until(async {
+        cluster.form().await;
+        sim.sleep(Duration::from_secs(10)).await;
+        cluster.stop(4).await;
+        cluster.node(0).await.properties::<Keyed<Count>>().change("n", one_more).await.unwrap();
+        sim.sleep(Duration::from_secs(5)).await;
+
+        // Persisting the entry takes longer than the checks of a start.
+        cluster.control().disk(4).set_sync_delay(Duration::from_millis(500));
+        cluster.start(4);
+        let restarted = cluster.node(4).await;
+        restarted.serving().await.unwrap();
+        assert!(restarted.properties::<Keyed<Count>>().current().get("n").is_some());
+    });
+}

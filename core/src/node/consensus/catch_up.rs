@@ -72,7 +72,7 @@ impl Node {
         for voter in state.voters.iter().map(|voter| voter.node) {
             let node = self.clone();
             let sender = sender.clone();
-            // A pull must not be cancelled while it persists entries.
+            // The pulls from slow voters go on after a majority has answered.
             self.shared.env.spawn("state pull", async move {
                 if voter == node.shared.me || node.consensus.driver.pull(&node, voter).await {
                     let _ = sender.send(());

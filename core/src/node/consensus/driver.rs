@@ -273,13 +273,19 @@ impl ConsensusDriver {
     pub(crate) async fn pull(&self, node: &Arc<Node>, from: NodeId) -> bool {
         let pull = self.driver.lock().await.replica.pull();
         let Ok(StatePullReply::Catchup(catchup)) = node.ask(from, &pull).await else { return false };
-        let mut driver = self.step(node).await;
-        let effects = driver.replica.learn(catchup);
-        if let Err(error) = self.carry_out(node, &mut driver, effects).await {
-            tracing::error!(%error, "the decided sequence can't be persisted");
-            return false;
-        }
-        true
+
+        // If the caller gave up during the write, the replica would have entries that the node never applies.
+        let (sender, has_learnt) = oneshot::channel();
+        let node = node.clone();
+        node.shared.env.clone().spawn("sequence-learn", async move {
+            let mut driver = node.consensus.driver.step(&node).await;
+            let effects = driver.replica.learn(catchup);
+            match node.consensus.driver.carry_out(&node, &mut driver, effects).await {
+                Ok(()) => _ = sender.send(()),
+                Err(error) => tracing::error!(%error, "the decided sequence can't be persisted"),
+            }
+        });
+        has_learnt.await.is_ok()
     }
 
     /// Executes effects in order. The driver stays locked, so records are persisted in the order of the steps.

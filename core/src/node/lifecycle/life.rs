@@ -330,6 +330,7 @@ impl Node {
     /// Waits for a majority of the members, so that this node does not acknowledge writes alone merely because it has
     /// not heard from the others. Also waits until it knows which nodes hold hints for it, so that a rolling restart
     /// can move on to the next node without failed reads, and for the voters' time, since its own clock may be wrong.
+    /// Last, it waits for the entries that it has missed, which may revoke access or pause a link.
     async fn meet(&self, topology: &Topology, needed: usize) {
         let (until, mut are_enough) = (self.shared.env.now() + MEETING_MAX, false);
         while self.shared.env.now() < until {
@@ -341,7 +342,9 @@ impl Node {
             are_enough = present >= needed;
             let knows_its_data =
                 !self.shared.handoff.missed_writes.is_unsure() && !self.shared.memory.has_gaps();
-            if are_enough && self.time.has_heard_majority() && knows_its_data {
+            let is_behind =
+                peers.iter().any(|(node, peer)| peer.up && self.health.is_ahead(&self.shared, *node));
+            if are_enough && self.time.has_heard_majority() && knows_its_data && !is_behind {
                 return;
             }
             self.enter(NodeState::Meeting { present, needed });
