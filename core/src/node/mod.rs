@@ -48,6 +48,7 @@ pub use consensus::{
     driver::ChangeError,
     forks::{DroppedBranch, Fork, ForkResolution},
     recovering::Recovered,
+    spreading::StateSpread,
 };
 pub(crate) use lifecycle::background::Role;
 pub use lifecycle::start::{Builder, StartError};

@@ -7,19 +7,13 @@ use super::{ChangeError, Cluster, Node, NodeConfig};
 use crate::{
     cause::Cause,
     consensus::{
-        AnyDelta, Change, ChangeId, DecidedReply, DecidedState, Delta, FORMAT_OF_CHANGES, ObservedSet,
-        PropertySet, Refused,
+        AnyDelta, Change, ChangeId, DecidedState, Delta, FORMAT_OF_CHANGES, ObservedSet, PropertySet,
     },
     env::wake_in_order,
     membership::planning,
     vnode::Vnode,
 };
-use futures_util::future::join_all;
-use rondel_proto::{
-    boxed,
-    id::{Epoch, NodeId},
-};
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, sync::Arc};
 use tokio::sync::watch;
 
 /// Separates the service from the set's name. No service name contains it.
@@ -28,8 +22,6 @@ const SEPARATOR: char = '/';
 const CORE_PREFIX: &str = "rondel-";
 /// The most attempts at a change that conflicts with concurrent ones.
 const TRIES_MAX: usize = 16;
-/// How long a change waits for the other members to acknowledge it. The rest learn it by gossip.
-const KNOWN_WITHIN: Duration = Duration::from_secs(3);
 
 /// A handle to the property sets of one service: see [`Cluster::properties`]. Cheap to clone.
 #[doc(alias = "catalog")]
@@ -262,25 +254,5 @@ pub(super) fn change_to(state: &DecidedState, name: &str, wanted: Option<Propert
         Some(set) => Delta::PutProperties(set).into(),
         None if state.format >= FORMAT_OF_CHANGES => Change::DropProperties(name.to_owned()).into(),
         None => Delta::PutProperties(PropertySet::removed(name.to_owned())).into(),
-    }
-}
-
-impl Node {
-    /// Sends the entries after `since` to every member that is up, and waits for the acknowledgements.
-    #[boxed]
-    pub(super) async fn until_known(self: &Arc<Self>, since: Epoch) {
-        let peers = self.shared.peers();
-        let up = peers.iter().filter(|(_, peer)| peer.up).map(|(node, _)| *node);
-        join_all(up.map(|node| self.bring_up(node, since))).await;
-    }
-
-    async fn bring_up(self: &Arc<Self>, node: NodeId, since: Epoch) {
-        let news = self.consensus.driver.news(since).await;
-        let reply = self.ask_within(node, &news, KNOWN_WITHIN).await;
-        if let Ok(DecidedReply::Refused(Refused::Behind { have })) = reply {
-            let news = self.consensus.driver.news(have).await;
-            // If this fails too, the member catches up through gossip.
-            let _ = self.ask_within(node, &news, KNOWN_WITHIN).await;
-        }
     }
 }

@@ -3,7 +3,7 @@
 use crate::counter::Count;
 use rondel_core::{
     consensus::{PROPERTY_SET_BYTES_MAX, PropertySet},
-    node::ChangeError,
+    node::{ChangeError, StateSpread},
     table::{Entry, Keyed},
     testing::{Shape, Sim, TestCluster},
     vnode::{Registry, Storage},
@@ -91,6 +91,38 @@ fn a_node_that_is_cut_off_does_not_take_a_change_for_one_that_is_already_made() 
         isolated.change::<ChangeError>("n", set_to(1)).await.unwrap();
         sim.sleep(Duration::from_secs(10)).await;
         assert_eq!(majority.current().get("n").unwrap().properties, [1]);
+    });
+}
+
+#[test]
+fn spreading_the_state_waits_for_a_slow_member_and_tells_a_lagging_one_from_a_dead_one() {
+    let sim = Sim::new(83);
+    let cluster = TestCluster::new(&sim, Shape::of(3), |node| node.table::<Count>(Storage::Durable));
+    sim.run_until(async {
+        cluster.form().await;
+        sim.sleep(Duration::from_secs(10)).await;
+        let node = cluster.node(0).await;
+        let third = cluster.node(2).await.properties::<Keyed<Count>>();
+        let count_on_third = || third.current().get("n").map(|set| set.properties[0]);
+        let change = async || node.properties::<Keyed<Count>>().change("n", one_more).await.unwrap();
+        let named = vec![TestCluster::name_of(2)];
+
+        cluster.control().disk(2).set_sync_delay(Duration::from_secs(3));
+        change().await;
+        assert_eq!(count_on_third(), None, "a change alone does not wait that long");
+        assert_eq!(node.operator().spread_state().await, StateSpread::default());
+        assert_eq!(count_on_third(), Some(1));
+
+        cluster.control().disk(2).set_sync_delay(Duration::from_mins(5));
+        change().await;
+        let spread = node.operator().spread_state().await;
+        assert_eq!((spread.lagging, spread.down), (named.clone(), Vec::new()));
+        assert_eq!(count_on_third(), Some(1));
+
+        // The failure detector has yet to notice this.
+        cluster.kill(2);
+        let spread = node.operator().spread_state().await;
+        assert_eq!((spread.lagging, spread.down), (Vec::new(), named));
     });
 }
 

@@ -12,20 +12,12 @@ use super::{ChangeError, Cluster, Node, Operator};
 use crate::{
     caspaxos::Quorums,
     consensus::{
-        AnyDelta, Change, ChangeId, DecidedReply, FORMAT_OF_REGISTERS, Refused, RegisterSettings,
-        TOKEN_FLOOR_MAX, UseRegisters,
+        AnyDelta, Change, ChangeId, FORMAT_OF_REGISTERS, RegisterSettings, TOKEN_FLOOR_MAX, UseRegisters,
     },
     topology::Topology,
 };
-use futures_util::future::join_all;
-use rondel_proto::{
-    boxed,
-    id::{Epoch, NodeId},
-};
-use std::{sync::Arc, time::Duration};
-
-/// How long all members may take to persist the entry that enables registers.
-const PERSISTED_WITHIN: Duration = Duration::from_secs(5);
+use rondel_proto::{boxed, id::NodeId};
+use std::sync::Arc;
 
 /// The state of a cluster's registers, as one node sees it. Partitions are given by their indexes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -179,36 +171,6 @@ impl Node {
                 Err(ChangeError::Undecided("the change is committed, but has not reached this node".into()))
             }
         }
-    }
-
-    /// Brings every member up to `epoch`, and fails with the names of those that do not confirm it.
-    async fn all_have_persisted(self: &Arc<Self>, epoch: Epoch, occasion: &str) -> Result<(), ChangeError> {
-        let state = self.consensus.driver.state().await;
-        let others = state.topology.members.iter().filter(|member| member.node != self.shared.me);
-        let checks = others.map(|member| async move {
-            (!self.has_persisted(member.node, epoch).await).then_some(member.name.as_str())
-        });
-        let missing: Vec<&str> = join_all(checks).await.into_iter().flatten().collect();
-        if missing.is_empty() {
-            return Ok(());
-        }
-        Err(ChangeError::Refused(format!(
-            "all members must be up {occasion}; these did not respond: {}",
-            missing.join(", ")
-        )))
-    }
-
-    async fn has_persisted(self: &Arc<Self>, member: NodeId, epoch: Epoch) -> bool {
-        let mut have = Epoch(epoch.0.saturating_sub(1));
-        // The second attempt starts from the epoch that the member has reported.
-        for _ in 0..2 {
-            match self.ask_within(member, &self.consensus.driver.news(have).await, PERSISTED_WITHIN).await {
-                Ok(DecidedReply::Persisted { epoch: persisted, .. }) if persisted >= epoch => return true,
-                Ok(DecidedReply::Refused(Refused::Behind { have: reported })) => have = reported,
-                _ => return false,
-            }
-        }
-        false
     }
 
     pub(super) fn register_status(&self) -> RegisterStatus {
