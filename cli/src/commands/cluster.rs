@@ -512,7 +512,7 @@ pub(super) fn refused(host: &str, answer: &Answer) -> anyhow::Error {
     let advice = answer.advice().unwrap_or_else(|| "check that the node runs this release".into());
     let kind = match answer.status {
         StatusCode::NOT_FOUND => Kind::NotFound,
-        StatusCode::SERVICE_UNAVAILABLE => Kind::Unavailable,
+        StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => Kind::Unavailable,
         _ => Kind::Failed,
     };
     failure_of(kind, refusal, advice)

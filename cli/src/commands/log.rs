@@ -64,10 +64,12 @@ async fn set_level(hosts: &AdminHosts, change: &SetLogLevel, output: Output) -> 
     let levels: LogLevels = cluster::change(hosts, "/v1/log/level/set", change).await?;
     output.report_outcome(&levels)?;
 
-    if levels.missing.iter().any(|name| change.node.as_ref().is_none_or(|node| node == name)) {
+    let mut missing = levels.missing;
+    missing.retain(|name| change.node.as_ref().is_none_or(|node| node == name));
+    if !missing.is_empty() {
         return Err(failure(
-            "a node has not confirmed the change",
-            "repeat the command once it is up and upgraded",
+            format!("these nodes have not confirmed the change: {}", missing.join(", ")),
+            "repeat the command once they are up and upgraded",
         ));
     }
     Ok(())

@@ -308,8 +308,8 @@ impl AdminClient {
     }
 
     fn report_warning(&self, headers: &HeaderMap) {
-        if let Some(warning) = headers.get(WARNING_HEADER).and_then(|warning| warning.to_str().ok()) {
-            (self.on_warning)(warning);
+        for warning in headers.get_all(WARNING_HEADER) {
+            (self.on_warning)(&String::from_utf8_lossy(warning.as_bytes()));
         }
     }
 

@@ -19,7 +19,7 @@ pub(super) async fn warn(State(node): State<Arc<NodeAdmin>>, request: Request, n
 
     let warning = before.zip(format()).and_then(|(before, after)| warning(before, after));
     if let Some(warning) = warning.and_then(|text| HeaderValue::try_from(text).ok()) {
-        response.headers_mut().insert(WARNING_HEADER, warning);
+        response.headers_mut().append(WARNING_HEADER, warning);
     }
     response
 }

@@ -15,6 +15,7 @@ mod cached_query;
 mod capabilities;
 mod certificate_status;
 mod cluster;
+mod confirmation;
 mod data;
 mod delegations;
 mod discovery;

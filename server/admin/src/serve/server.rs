@@ -6,7 +6,7 @@
 use super::{
     admin::{self, AdminService as _},
     authorization::{Authorizer, Caller},
-    backup, bucket_types, certificate_status, cluster,
+    backup, bucket_types, certificate_status, cluster, confirmation,
     data::{self, ListingPolicy},
     delegations, discovery, downgrades, dynamodb, exposure, feeds, hooks, jobs,
     key_file::KeyFile,
@@ -228,6 +228,7 @@ fn routes(
         .merge(backup::router(authorizer, node.clone()))
         .merge(last_backup::router(authorizer, node.clone()))
         .merge(links::router(authorizer, node.clone()))
+        .layer(from_fn_with_state(node.clone(), confirmation::confirm))
         .layer(from_fn_with_state(node.clone(), downgrades::warn))
 }
 

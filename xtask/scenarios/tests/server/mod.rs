@@ -5,6 +5,7 @@
 mod age;
 mod backup;
 mod batch;
+mod confirmations;
 mod consistent;
 mod costs;
 mod fast_reads;

@@ -8,6 +8,7 @@ mod keys;
 use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, ErrorResponse, running},
+    confirmation::members_down_warning,
     delegations::{Inventory, name_reuse_warning, remove_user},
     methods::{get, post},
     node::NodeAdmin,
@@ -69,11 +70,8 @@ impl Node {
     /// Adds a warning about the members that have not learned of a change that takes access away.
     fn with_members_down(&self, mut outcome: Outcome) -> Outcome {
         let down = self.access().map(Access::members_down).unwrap_or_default();
-        if outcome.unchanged.is_none() && !down.is_empty() {
-            let down = down.join(", ");
-            outcome
-                .warnings
-                .push(format!("these members are down, and enforce this once they reconnect: {down}"));
+        if outcome.unchanged.is_none() {
+            outcome.warnings.extend(members_down_warning(&down));
         }
         outcome
     }

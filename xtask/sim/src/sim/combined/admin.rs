@@ -53,7 +53,9 @@ impl Site {
             Ok(answer) if answer.status.is_success() => {
                 AdminReply::Done(serde_json::from_slice(&answer.body).unwrap_or_default())
             }
-            Ok(answer) if answer.status == StatusCode::SERVICE_UNAVAILABLE => {
+            Ok(answer)
+                if matches!(answer.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT) =>
+            {
                 AdminReply::Unknown(answer.text())
             }
             Ok(answer) => AdminReply::Refused(answer.text()),
