@@ -1,6 +1,10 @@
 //! `rondel bucket-type`: manages bucket types and their properties, with the subcommands of `riak-admin bucket-type`.
 
-use super::cluster::{change, get};
+use super::{
+    cluster::{change, get},
+    times,
+    wait::Wait,
+};
 use crate::{
     failure::{Kind, failure, failure_of},
     irreversible,
@@ -68,6 +72,9 @@ pub(crate) struct DeleteOptions {
     /// Wait until the type is gone, which takes a day after the deletion of its last key
     #[arg(long)]
     wait: bool,
+    /// Give up waiting after this time, such as 90s or 10m
+    #[arg(long, value_name = "TIME", value_parser = times::seconds, requires = "wait")]
+    timeout: Option<u64>,
 }
 
 /// The result of changing a bucket type.
@@ -141,6 +148,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
 
 async fn delete(options: DeleteOptions, output: Output) -> anyhow::Result<()> {
     let ByName { name, hosts } = options.target;
+    let wait = Wait::begin(options.timeout, "rondel bucket-type list", output);
     send(&hosts, "delete", &TypeName { name: name.clone() }).await?;
 
     let remaining =
@@ -163,6 +171,7 @@ async fn delete(options: DeleteOptions, output: Output) -> anyhow::Result<()> {
             return Ok(output.report(&Confirmation { name, done: "is being deleted" })?);
         }
 
+        wait.check_timeout("the collection of the type's tombstones, which needs all members")?;
         rt::sleep(Duration::from_secs(1)).await;
     }
     Ok(output.report(&Confirmation { name, done: "deleted" })?)

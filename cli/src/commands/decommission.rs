@@ -1,6 +1,10 @@
 //! `rondel cluster decommission`: stages, plans and commits the leaving of nodes, and waits for it. It can be repeated.
 
-use super::cluster::{change, get};
+use super::{
+    cluster::{change, get},
+    times,
+    wait::Wait,
+};
 use crate::{
     failure::{Kind, failure_of, kind},
     output::{Output, Report, message},
@@ -31,6 +35,9 @@ pub(crate) struct DecommissionOptions {
     /// Skip the names that no member has, such as those of nodes that have left
     #[arg(long)]
     ignore_missing: bool,
+    /// Give up waiting after this time, such as 90s or 10m
+    #[arg(long, value_name = "TIME", value_parser = times::seconds)]
+    timeout: Option<u64>,
     #[command(flatten)]
     hosts: AdminHosts,
 }
@@ -58,6 +65,7 @@ impl DecommissionOptions {
 
         // One of the named nodes may join only while the others hand off their data.
         let mut left = Vec::new();
+        let mut wait = Wait::begin(self.timeout, "rondel transfers", output);
         loop {
             let Members { mut members, staged, .. } = get(&self.hosts, MEMBERS_PATH).await?;
             members.retain(|member| self.nodes.contains(&member.name));
@@ -66,7 +74,7 @@ impl DecommissionOptions {
             }
 
             self.begin(&members, &staged, output).await?;
-            self.wait_until_gone(&members, output).await?;
+            self.wait_until_gone(&members, &mut wait).await?;
             left.extend(members.into_iter().map(|member| member.name));
         }
     }
@@ -139,26 +147,24 @@ impl DecommissionOptions {
         Ok(())
     }
 
-    async fn wait_until_gone(&self, leavers: &[Member], output: Output) -> anyhow::Result<()> {
-        let mut last_progress = String::new();
+    async fn wait_until_gone(&self, leavers: &[Member], wait: &mut Wait) -> anyhow::Result<()> {
         loop {
-            let progress = match get::<Members>(&self.hosts, MEMBERS_PATH).await {
+            let awaited = match get::<Members>(&self.hosts, MEMBERS_PATH).await {
                 Ok(Members { mut members, .. }) => {
                     members.retain(|member| leavers.iter().any(|leaver| leaver.id == member.id));
                     if members.is_empty() {
                         return Ok(());
                     }
                     let slots: u64 = members.iter().map(|member| member.leaving).sum();
-                    format!("nodes that have yet to leave: {}; slots to hand off: {slots}", members.len())
+                    let names = Vec::from_iter(members.into_iter().map(|member| member.name)).join(", ");
+                    format!("{names} to leave; slots to hand off: {slots}")
                 }
-                Err(error) if kind(&error) == Kind::Unavailable => message(&error),
+                Err(error) if kind(&error) == Kind::Unavailable => format!("an answer: {}", message(&error)),
                 Err(error) => return Err(error),
             };
 
-            if progress != last_progress {
-                output.note(format_args!("waiting: {progress}"));
-                last_progress = progress;
-            }
+            wait.check_timeout(&awaited)?;
+            wait.note(&awaited);
             rt::sleep(POLL_EVERY).await;
         }
     }

@@ -41,6 +41,7 @@ pub(crate) mod top;
 pub(crate) mod transfers;
 pub(crate) mod usage;
 mod version;
+mod wait;
 
 use crate::{args::Command, output::Output};
 

@@ -1,6 +1,6 @@
 //! `rondel repair`: shows and triggers anti-entropy, manages quarantined items, and salvages removed nodes.
 
-use super::{cluster, s3::post_long, times};
+use super::{cluster, s3::post_long, times, wait::Wait};
 use crate::{
     failure::{Kind, failure, failure_of},
     irreversible,
@@ -17,9 +17,6 @@ use std::{
 
 /// Polling interval while waiting for anti-entropy.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-
-/// A healthy cluster needs about this long for a comparison. After that, the command says what it waits for.
-const QUIET_FOR: Duration = Duration::from_secs(10);
 
 /// What to do about the replicas.
 #[derive(Subcommand, Debug)]
@@ -165,24 +162,18 @@ fn check_all_answered(items: &SetAside) -> anyhow::Result<()> {
 }
 
 async fn now(start: &Start, output: Output) -> anyhow::Result<()> {
-    let (began, partition) = (rt::now(), start.partition);
+    let began = rt::now();
+    let partition = start.partition;
+    let mut wait = Wait::begin(start.timeout, "rondel repair status", output);
+
     let mut repairs: Repairs =
         cluster::change(&start.hosts, "/v1/repair/now", &RepairScope { partition }).await?;
-    let mut told = String::new();
     while !start.no_wait && !repairs.are_equal_within(millis_since(began), partition) {
         let awaited = awaited(&repairs, millis_since(began), partition);
-        let waited = rt::now() - began;
-        if start.timeout.is_some_and(|seconds| waited.as_secs() >= seconds) {
-            let what = format!("the repair is still waiting for {awaited}");
-            return Err(failure_of(
-                Kind::Unavailable,
-                what,
-                "it goes on in the background: see `rondel repair status`",
-            ));
-        }
-        if awaited != told && (waited >= QUIET_FOR || !repairs.silent.is_empty()) {
-            output.note(format!("waiting for {awaited}"));
-            told = awaited;
+        wait.check_timeout(&awaited)?;
+        match repairs.silent.is_empty() {
+            true => wait.note_if_long(&awaited),
+            false => wait.note(&awaited),
         }
 
         rt::sleep(LOOK_EVERY).await;

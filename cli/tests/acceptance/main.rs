@@ -21,6 +21,7 @@ mod charges;
 mod clocks;
 mod cluster;
 mod command_line;
+mod confirmations;
 mod consistent_commands;
 mod consistent_protocols;
 mod consistent_recovery;

@@ -2,7 +2,7 @@
 
 use super::{cluster, one_line, source_name, with_parameters};
 use crate::{
-    commands::progress::Progress,
+    commands::{progress::Progress, wait::Wait},
     failure::{Kind, failure, kind},
     output::{Output, Report, counted, message},
     rt,
@@ -48,16 +48,16 @@ struct Outcome {
     documents: Option<u64>,
 }
 
-pub(super) async fn attach(attachment: Attachment, waits: bool, output: Output) -> anyhow::Result<()> {
+pub(super) async fn attach(attachment: Attachment, wait: Option<Wait>, output: Output) -> anyhow::Result<()> {
     let (change, hosts) = attachment.into_parts();
     let Attached { replaced, .. } = cluster::change(&hosts, "/v1/search/attach", &change).await?;
     if let Some(replaced) = replaced {
         output.note(format!("{} is no longer indexed by {replaced}", source_name(&change.source)));
     }
     let mut documents = None;
-    if waits {
+    if let Some(mut wait) = wait {
         let progress = Progress::new("replicas", None, output.is_json());
-        let built = wait_until_built(&hosts, &change.index, &progress).await;
+        let built = wait_until_built(&hosts, &change.index, &progress, &mut wait).await;
         progress.finish();
         match built.context("the index is attached, but cannot be searched yet")? {
             Ok(count) => {
@@ -92,18 +92,18 @@ async fn wait_until_built(
     hosts: &AdminHosts,
     index: &str,
     progress: &Progress,
+    wait: &mut Wait,
 ) -> anyhow::Result<anyhow::Result<u64>> {
     let parameters =
         [("index", index), ("q", "*:*"), ("rows", "0")].map(|(name, value)| (name, value.to_owned()));
     let count = with_parameters("/v1/search/query", parameters);
     let mut idle_since = rt::now();
     loop {
-        if is_building(hosts, index, progress).await? {
-            idle_since = rt::now();
-        } else {
+        let nodes = building_nodes(hosts, index, progress).await?;
+        let awaited = if nodes.is_empty() {
             match cluster::get::<Results>(hosts, &count).await {
                 // A node may have learned of the attachment only after the first look.
-                Ok(_) if is_building(hosts, index, progress).await? => {}
+                Ok(_) if !building_nodes(hosts, index, progress).await?.is_empty() => {}
                 Ok(results) => return Ok(Ok(results.found)),
                 Err(error) if kind(&error) == Kind::Failed => return Ok(Err(error)),
                 Err(error) if rt::now().saturating_duration_since(idle_since) > UNAVAILABLE_MAX => {
@@ -111,6 +111,15 @@ async fn wait_until_built(
                 }
                 Err(_) => {}
             }
+            "a search to succeed".to_owned()
+        } else {
+            idle_since = rt::now();
+            format!("{} to build the index", nodes.join(", "))
+        };
+
+        wait.check_timeout(&awaited)?;
+        if !progress.is_shown() {
+            wait.note_if_long(&awaited);
         }
         rt::sleep(POLL_INTERVAL).await;
     }
@@ -131,8 +140,8 @@ async fn has_no_documents(hosts: &AdminHosts, change: &AttachmentChange) -> bool
     cluster::get::<Results>(hosts, &path).await.is_ok_and(|results| results.found == 0 && !results.stale)
 }
 
-/// Whether any node is building the index. Shows the progress, and fails if a node has stopped indexing.
-async fn is_building(hosts: &AdminHosts, index: &str, progress: &Progress) -> anyhow::Result<bool> {
+/// Returns the nodes that are building the index. Shows the progress, and fails if a node has stopped indexing.
+async fn building_nodes(hosts: &AdminHosts, index: &str, progress: &Progress) -> anyhow::Result<Vec<String>> {
     let list: IndexList = cluster::get(hosts, "/v1/search").await?;
     let shards: Vec<Shard> =
         list.indexes.into_iter().filter(|other| other.name == index).flat_map(|index| index.nodes).collect();
@@ -148,7 +157,7 @@ async fn is_building(hosts: &AdminHosts, index: &str, progress: &Progress) -> an
         progress.know(cells);
         progress.show(shards.iter().map(|shard| shard.documents).sum(), cells - unverified);
     }
-    Ok(unverified > 0)
+    Ok(shards.into_iter().filter(|shard| shard.unverified_cells > 0).map(|shard| shard.node).collect())
 }
 
 impl Report for Outcome {

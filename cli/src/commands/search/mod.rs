@@ -7,7 +7,7 @@ mod query;
 mod schema;
 mod status;
 
-use super::cluster;
+use super::{cluster, times, wait::Wait};
 use crate::{
     output::{Output, Report, one_line, shell_word},
     rt,
@@ -51,6 +51,9 @@ enum Command {
         /// Return at once, while the nodes build the index
         #[arg(long)]
         no_wait: bool,
+        /// Give up waiting after this time, such as 90s or 10m
+        #[arg(long, value_name = "TIME", value_parser = times::seconds, conflicts_with = "no_wait")]
+        timeout: Option<u64>,
     },
     /// Stop indexing a bucket or a bucket type
     Detach(attach::Attachment),
@@ -98,8 +101,9 @@ pub(crate) fn run(options: Options, output: Output) -> anyhow::Result<()> {
                     .await?;
                 Ok(output.report(&Confirmation { name: index, done: "deleted" })?)
             }
-            Some(Command::Attach { attachment, no_wait }) => {
-                attach::attach(attachment, !no_wait, output).await
+            Some(Command::Attach { attachment, no_wait, timeout }) => {
+                let wait = (!no_wait).then(|| Wait::begin(timeout, "rondel search status", output));
+                attach::attach(attachment, wait, output).await
             }
             Some(Command::Detach(attachment)) => attach::detach(attachment, output).await,
             Some(Command::Status(options)) => status::run(&options, output).await,

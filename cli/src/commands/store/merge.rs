@@ -2,7 +2,7 @@
 
 use crate::{
     admin_client,
-    commands::cluster,
+    commands::{cluster, times, wait::Wait},
     failure::{Kind, advice, failure, failure_of, kind},
     output::{Output, Report, counted, message},
     rt,
@@ -36,6 +36,9 @@ pub(crate) struct Options {
     /// Do not wait for the result
     #[arg(long)]
     no_wait: bool,
+    /// Give up waiting after this time, such as 90s or 10m
+    #[arg(long, value_name = "TIME", value_parser = times::seconds, conflicts_with = "no_wait")]
+    timeout: Option<u64>,
     #[command(flatten)]
     hosts: AdminHosts,
 }
@@ -65,9 +68,11 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
             warn_of_other_members(&options.hosts, |name| started.contains_key(name), output).await;
         }
 
+        let wait = Wait::begin(options.timeout, "rondel doctor", output);
         let mut nodes = Vec::new();
         for (host, merge) in started.into_values() {
-            let outcome = if options.no_wait { Ok(merge) } else { wait(&host, merge, output).await };
+            let outcome =
+                if options.no_wait { Ok(merge) } else { until_merged(&host, merge, &wait, output).await };
             match outcome {
                 Ok(merge) => nodes.push(merge),
                 Err(error) => errors.push(error),
@@ -104,7 +109,12 @@ async fn warn_of_other_members(hosts: &AdminHosts, is_merging: impl Fn(&str) -> 
 }
 
 /// Polls a node until its merge has ended.
-async fn wait(host: &str, mut merge: FullMerge, output: Output) -> anyhow::Result<FullMerge> {
+async fn until_merged(
+    host: &str,
+    mut merge: FullMerge,
+    wait: &Wait,
+    output: Output,
+) -> anyhow::Result<FullMerge> {
     let name = merge.node.clone();
     let mut note_at = rt::now() + NOTE_EVERY;
     while merge.running {
@@ -120,6 +130,9 @@ async fn wait(host: &str, mut merge: FullMerge, output: Output) -> anyhow::Resul
                 format!("{host} has answered as both {name} and {}", merge.node),
                 "give --admin the nodes' own addresses, not that of a load balancer",
             ));
+        }
+        if merge.running {
+            wait.check_timeout(&describe(&merge))?;
         }
     }
 
