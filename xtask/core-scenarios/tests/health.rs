@@ -514,3 +514,21 @@ fn a_plan_warns_of_a_replacement_that_cannot_be_meant() {
         assert_eq!(obstacles_of(&[(2, 3), (3, 4)]).await, [chained]);
     });
 }
+
+#[test]
+fn a_plan_says_that_a_member_which_it_replaces_by_force_is_running() {
+    run(4, async |cluster, node| {
+        cluster.join(4).await;
+        wait(cluster, 5).await;
+        let old = cluster.node(3).await.node();
+        let new = cluster.node(4).await.node();
+        cluster.stage(Wish::Replace { old, new, forced: true }).await.unwrap();
+        node.operator().plan().await.unwrap();
+        let running = PlanObstacle::StillRunning(TestCluster::name_of(3));
+        assert_eq!(node.operator().planned_obstacles().await, [running]);
+
+        cluster.kill(3);
+        wait(cluster, 20).await;
+        assert_eq!(node.operator().planned_obstacles().await, []);
+    });
+}

@@ -1,6 +1,6 @@
 //! What speaks against a change of members.
 
-use super::{ClusterDescription, MemberChange};
+use super::{ClusterDescription, MemberChange, MemberDescription};
 use crate::{
     caspaxos::Quorums,
     consensus::{DecidedState, Member, MemberStatus},
@@ -82,6 +82,11 @@ pub enum PlanObstacle {
     /// This node replaces several members.
     #[error("{0} replaces several members, so the cluster shrinks")]
     ReplacesSeveral(String),
+    /// A member that is removed by force has answered, and is in service.
+    #[error(
+        "{0} is running, and would be removed without handing off its data: stop it first, or remove it without --force"
+    )]
+    StillRunning(String),
 }
 
 impl PlanObstacle {
@@ -187,8 +192,13 @@ impl ClusterDescription {
     }
 
     fn dispute(&self, removed: NodeId, forced: &[NodeId]) -> Option<PlanObstacle> {
+        let is_running = |member: &MemberDescription| member.sees_down.is_some() && !member.is_out_of_service;
+        if self.members.get(&removed).is_some_and(is_running) {
+            return Some(PlanObstacle::StillRunning(self.name_of(removed)));
+        }
+
         let (witness, _) = self.members.iter().find(|(node, member)| match &member.sees_down {
-            Some(_) if **node == removed => !member.is_out_of_service,
+            Some(_) if **node == removed => false,
             Some(down) => !down.contains(&removed) && !forced.contains(node),
             None => member.fault != Some(ReplicaFault::Down),
         })?;
