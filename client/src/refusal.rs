@@ -30,6 +30,10 @@ pub(crate) fn advice(text: &str) -> &'static str {
         (None, ErrorCode::DiskFull) => {
             "free some space; `rondel status` shows the nodes whose disks are full"
         }
+        // The cause is lost data, so all members may be up.
+        (None, ErrorCode::Unavailable) if text.contains("see `rondel doctor`") => {
+            "`rondel doctor` names the remedy"
+        }
         (None, code) if code.is_retryable() => legacy::CHECK_NODES,
         (None, _) => "correct the request, as the error says",
     }
@@ -71,6 +75,13 @@ mod tests {
                 assert_eq!(error.may_be_done(), code.is_outcome_unknown());
             }
         }
+    }
+
+    #[test]
+    fn lost_data_is_not_blamed_on_nodes_that_are_down() {
+        let advice = |text| received(&RiakError::coded(ErrorCode::Unavailable, text)).advice();
+        assert_eq!(advice("n4 was removed: see `rondel doctor`"), "`rondel doctor` names the remedy");
+        assert_eq!(advice("0 of the 2 required owners can answer"), legacy::CHECK_NODES);
     }
 
     #[test]

@@ -157,11 +157,8 @@ async fn keys(options: &Options, bucket: Bytes, names: &mut Names<'_>) -> anyhow
     let listed = listed.await.map_err(gave_up)?;
     written?;
     listed.map_err(|error| {
-        failure_of(
-            kind_of(&error),
-            format!("the listing was interrupted: {error}"),
-            "some names are missing; list again, with a longer --timeout if the servers are slow",
-        )
+        let advice = format!("some names are missing; {}, and list again", error.advice());
+        failure_of(kind_of(&error), format!("the listing was interrupted: {error}"), advice)
     })
 }
 

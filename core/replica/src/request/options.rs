@@ -162,7 +162,7 @@ pub enum RequestError {
     #[error("this node does not serve the request: {0}")]
     NotServing(String),
     /// A coverage query can't read one partition completely. A scan's other partitions are not affected.
-    #[error("partition {partition} is unavailable: {failure}")]
+    #[error("partition {partition} is unavailable: {}", cause_of(failure))]
     Uncovered {
         /// The partition's index.
         partition: u16,
@@ -304,5 +304,13 @@ impl RequestError {
             Self::Unknown | Self::BadAnswer(_) => Failure::new(FailureCode::Unknown),
             other => Failure::because(FailureCode::NotServing, other),
         }
+    }
+}
+
+/// Describes why a partition is unavailable. The text of `NotServing` would blame this node for the loss of other owners.
+fn cause_of(failure: &Failure) -> String {
+    match str::from_utf8(&failure.detail) {
+        Ok(detail) if failure.code == FailureCode::NotServing && !detail.is_empty() => detail.to_owned(),
+        _ => failure.to_string(),
     }
 }

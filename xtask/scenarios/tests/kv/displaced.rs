@@ -109,7 +109,11 @@ fn a_key_whose_only_replica_is_removed_is_an_error_until_it_returns_or_is_given_
             let get = async || client.get(&single, key.as_bytes(), GetOptions::default()).await;
             assert!(get().await.unwrap_err().to_string().contains("may have had the only replica"));
             let first_batch = Box::pin(client.list_keys(&single, ListOptions::default())).next().await;
-            assert!(first_batch.unwrap().unwrap_err().to_string().contains("may have had the only replica"));
+            let error = first_batch.unwrap().unwrap_err().to_string();
+            assert!(
+                error.contains(&format!("unavailable: {} was removed", TestCluster::name_of(owner))),
+                "{error}"
+            );
             let [missing] = member.operator().missing_data().try_into().unwrap();
             assert!(missing.sole_partitions > 0 && missing.member.name == TestCluster::name_of(owner));
 
