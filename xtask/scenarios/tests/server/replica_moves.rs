@@ -1,6 +1,7 @@
 //! Changes of `n_val` in buckets with data (docs/internals/replica-moves.md).
 
 use rondel_core::{
+    consensus::Wish,
     node::{Builder, MovePhase, MoveStep, NodeConfig, UnsafeStopError},
     testing::{RowKind, Shape, Sim, TestCluster},
 };
@@ -213,6 +214,27 @@ fn rows_that_an_earlier_release_has_left_with_their_old_n_are_raised() {
         it.assert_settled().await;
         assert_eq!(it.rows_with(3).await, 3 * KEYS);
     });
+}
+
+#[test]
+fn a_forced_removal_loses_sole_replicas_only_until_their_n_val_has_been_raised() {
+    for is_raised in [false, true] {
+        run(5, 1, async |it| {
+            it.start_movers(0..NODES).await;
+            it.write("first").await;
+            if is_raised {
+                it.set_type(3).await;
+            }
+            it.sleep(MOVED).await;
+
+            let removed = it.cluster.node(4).await.node();
+            it.cluster.kill(4);
+            it.sleep(Duration::from_secs(15)).await;
+            it.cluster.stage(Wish::Leave { node: removed, forced: true }).await.unwrap();
+            it.cluster.commit().await.unwrap();
+            assert_eq!(it.cluster.node(0).await.operator().missing_data().is_empty(), is_raised);
+        });
+    }
 }
 
 #[test]
