@@ -3,7 +3,7 @@
 use crate::counter::Count;
 use rondel_core::{
     consensus::{PROPERTY_SET_BYTES_MAX, PropertySet},
-    node::{ChangeError, StateSpread},
+    node::{ChangeError, NodeState, StateSpread},
     table::{Entry, Keyed},
     testing::{Shape, Sim, TestCluster},
     vnode::{Registry, Storage},
@@ -128,20 +128,31 @@ fn spreading_the_state_waits_for_a_slow_member_and_tells_a_lagging_one_from_a_de
 
 #[test]
 fn a_restarted_member_applies_the_changes_that_it_has_missed_before_it_serves() {
-    let sim = Sim::new(84);
-    let cluster = TestCluster::new(&sim, Shape::of(5), |node| node.table::<Count>(Storage::Durable));
-    sim.run_until(async {
-        cluster.form().await;
-        sim.sleep(Duration::from_secs(10)).await;
-        cluster.stop(4).await;
-        cluster.node(0).await.properties::<Keyed<Count>>().change("n", one_more).await.unwrap();
-        sim.sleep(Duration::from_secs(5)).await;
+    // It hears of the change either during the checks of its start, or only while it warms up.
+    for hears_late in [false, true] {
+        let sim = Sim::new(84);
+        let cluster = TestCluster::new(&sim, Shape::of(5), |node| node.table::<Count>(Storage::Durable));
+        sim.run_until(async {
+            cluster.form().await;
+            sim.sleep(Duration::from_secs(10)).await;
+            cluster.stop(4).await;
+            cluster.node(0).await.properties::<Keyed<Count>>().change("n", one_more).await.unwrap();
+            sim.sleep(Duration::from_secs(5)).await;
 
-        // Persisting the entry takes longer than the checks of a start.
-        cluster.control().disk(4).set_sync_delay(Duration::from_millis(500));
-        cluster.start(4);
-        let restarted = cluster.node(4).await;
-        restarted.serving().await.unwrap();
-        assert!(restarted.properties::<Keyed<Count>>().current().get("n").is_some());
-    });
+            // Persisting the entry takes longer than those checks.
+            cluster.control().disk(4).set_sync_delay(Duration::from_millis(400));
+            if hears_late {
+                sim.net().isolate(4, 0..4);
+            }
+            cluster.start(4);
+            let restarted = cluster.node(4).await;
+            while matches!(*restarted.state().borrow(), NodeState::Starting) {
+                sim.sleep(Duration::from_millis(10)).await;
+            }
+            sim.net().heal();
+
+            restarted.serving().await.unwrap();
+            assert!(restarted.properties::<Keyed<Count>>().current().get("n").is_some(), "{hears_late}");
+        });
+    }
 }
