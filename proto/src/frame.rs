@@ -19,8 +19,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// The longest frame on a shared stream. Longer ones get a stream of their own.
 pub const FRAME_INLINE_BYTES_MAX: usize = 64 << 10;
-/// The longest frame on any stream.
+/// The longest frame that every release receives.
 pub const FRAME_BYTES_MAX: usize = 64 << 20;
+/// The longest frame for a peer whose hello offers to receive more than [`FRAME_BYTES_MAX`].
+pub const LONG_FRAME_BYTES_MAX: usize = 260 << 20;
 /// The longest key.
 pub const KEY_BYTES_MAX: usize = u16::MAX as usize;
 
@@ -237,7 +239,7 @@ fn put_common(out: &mut BytesMut, kind: u8, code: u16, correlation: u64, body_le
 }
 
 fn put_length(out: &mut BytesMut, len: usize) {
-    assert!(len <= FRAME_BYTES_MAX, "a frame of {len} bytes; bodies are bounded where they enter");
+    assert!(len <= LONG_FRAME_BYTES_MAX, "a frame of {len} bytes; bodies are bounded where they enter");
     out.put_u32_le(u32::try_from(len).expect("bounded above"));
 }
 

@@ -49,7 +49,17 @@ impl Failure {
     pub fn because(code: FailureCode, detail: impl fmt::Display) -> Self {
         Self { code, detail: Bytes::from(detail.to_string()) }
     }
+
+    /// Returns whether the request has a reply that is too long for its connection.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_of_long_reply(&self) -> bool {
+        self.code == FailureCode::Dropped && self.detail == REPLY_TOO_LONG
+    }
 }
+
+/// Every release sends this text, which is all that tells the cause.
+pub(crate) const REPLY_TOO_LONG: &str = "the reply is longer than a frame may be";
 
 macro_rules! failure_codes {
     ($($(#[$doc:meta])* $name:ident = $code:literal, $text:literal;)*) => {

@@ -11,13 +11,14 @@ use super::{
     greeting::{CommonMessages, GreetingError, receive_hello, send_hello},
     lane::{FrameReader, Lane, Outgoing, ReadFailure, write_lane},
     link::{LARGE_FRAME_TIMEOUT, STREAM_LANE, STREAM_OWN, STREAM_TUNNEL},
+    long::{LongTurn, is_long},
     peers::{Called, Refusal, Traffic},
     quic, relay,
     shared::Shared,
     tls::{self, Fingerprint},
     watchdog::Progress,
 };
-use crate::reply::{Accepted, Failure, FailureCode, Outcome, ReplyTo};
+use crate::reply::{Accepted, Failure, FailureCode, Outcome, REPLY_TOO_LONG, ReplyTo};
 use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use quinn::{Connection, Incoming, RecvStream, SendStream};
@@ -37,9 +38,9 @@ use std::{
     },
     time::{Duration, Instant},
 };
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Maximum bytes that one caller's unanswered requests may hold. At least one frame of any length fits.
+/// Maximum bytes that one caller's unanswered requests may hold. Any one frame fits, unless it is [long](super::long).
 const CREDIT_BYTES: usize = FRAME_BYTES_MAX + (1 << 20);
 /// A separate limit for the control stream, so that requests never block control messages.
 const CONTROL_CREDIT_BYTES: usize = 4 << 20;
@@ -87,6 +88,7 @@ pub(super) struct Caller {
     credit: Semaphore,
     control_credit: Semaphore,
     budget: Arc<Budget>,
+    long_turn: LongTurn,
     tunnels: Arc<Budget>,
     /// Set once the caller is known to be a member. It counts this connection for that peer.
     called: OnceLock<Called>,
@@ -238,6 +240,7 @@ impl Caller {
             credit: Semaphore::new(CREDIT_BYTES),
             control_credit: Semaphore::new(CONTROL_CREDIT_BYTES),
             budget: Budget::part_of(&shared.replies_queued, REPLY_BYTES_MAX),
+            long_turn: LongTurn::default(),
             tunnels: shared.relay.caller_budget(),
             called: OnceLock::new(),
             traffic: remote.as_ref().map(|remote| remote.traffic.clone()).unwrap_or_default(),
@@ -382,11 +385,17 @@ impl Caller {
     /// Serves a stream with one request.
     async fn serve_alone(self: &Arc<Self>, sender: SendStream, receiver: RecvStream) -> Result<(), String> {
         let env = &self.shared.env;
-        let mut frames = FrameReader::new(env, receiver, FRAME_BYTES_MAX, self.traffic.clone());
+        let mut frames = FrameReader::new(env, receiver, self.frame_bytes_max(), self.traffic.clone());
         let arrive = async {
             let len = frames.announced(env).await?;
-            let credit = self.take_credit(len, false).await;
+            let long = self.shared.long.request_credit.take(len).await;
+            let mut credit = self.take_credit(if long.is_some() { 0 } else { len }, false).await;
             let frame = frames.next(env).await?.ok_or(ReadFailure::Cut)?;
+
+            // Two coordinators would each keep the credit that the other's copy needs. Their senders' budgets bound them.
+            let is_forwarded =
+                matches!(frame, Frame::Request { head, .. } if head.flags & flags::COORDINATE != 0);
+            credit.long = long.filter(|_| !is_forwarded);
             Ok::<_, ReadFailure>((frame, frames.received(), credit))
         };
         let (frame, received, credit) = match env.timeout(LARGE_FRAME_TIMEOUT, arrive).await {
@@ -399,6 +408,10 @@ impl Caller {
         let lane = Arc::new(Lane::new());
         self.spawn_writer(&lane, sender);
         self.dispatch(frame, received, credit, &lane, true).map_err(str::to_owned)
+    }
+
+    fn frame_bytes_max(&self) -> usize {
+        self.shared.long.bytes_max_with(&self.common)
     }
 
     fn spawn_writer(self: &Arc<Self>, lane: &Arc<Lane<Answer>>, mut sender: SendStream) {
@@ -423,7 +436,7 @@ impl Caller {
         let own = if control { &self.control_credit } else { &self.credit };
         own.acquire_many(cost).await.expect("never closed").forget();
         self.progress.note_use();
-        let mut credit = Credit { caller: self.clone(), cost, whole: false, control };
+        let mut credit = Credit { caller: self.clone(), cost, whole: false, control, long: None };
         if !control {
             self.shared.request_credit.acquire_many(cost).await.expect("never closed").forget();
             credit.whole = true;
@@ -502,10 +515,14 @@ impl Caller {
         let mut bytes = answer_bytes(&outcome);
         let mut held = None;
         if outcome.is_ok() {
-            if bytes > FRAME_BYTES_MAX {
-                outcome = unsent("the reply is longer than a frame may be");
+            if bytes > self.frame_bytes_max() {
+                outcome = unsent(REPLY_TOO_LONG);
             } else {
-                held = self.budget.take(bytes);
+                held = if is_long(bytes) {
+                    self.shared.long.queue_reply(bytes)
+                } else {
+                    self.budget.take(bytes)
+                };
                 if held.is_none() {
                     outcome = unsent("too many bytes of replies queued");
                 }
@@ -520,15 +537,16 @@ impl Caller {
         } else if bytes <= FRAME_INLINE_BYTES_MAX {
             lane.push(answer);
         } else {
-            let shared = self.shared.clone();
-            shared
-                .env
-                .spawn("transport large answer", async move { self.answer_alone(answer, deadline).await });
+            let env = self.shared.env.clone();
+            env.spawn(
+                "transport large answer",
+                async move { self.answer_alone(answer, bytes, deadline).await },
+            );
         }
     }
 
     /// Sends a large reply on a stream of its own. QUIC's limit on streams is the back-pressure.
-    async fn answer_alone(&self, answer: Answer, deadline: Instant) {
+    async fn answer_alone(&self, answer: Answer, bytes: usize, deadline: Instant) {
         // After its deadline nobody waits for the reply, and it would only delay those behind it.
         let env = &self.shared.env;
         if env.now() >= deadline {
@@ -539,6 +557,7 @@ impl Caller {
         let mut out = Outgoing::default();
         put_answer(&mut out, answer.correlation, &answer.said);
         let send = async {
+            let _turn = self.long_turn.take(bytes).await;
             // An error means that the connection has closed, so the requester is no longer waiting.
             if out.write(&mut sender, &self.traffic).await.is_ok() && sender.finish().is_ok() {
                 let _ = sender.stopped().await;
@@ -604,6 +623,7 @@ struct Credit {
     cost: u32,
     whole: bool,
     control: bool,
+    long: Option<OwnedSemaphorePermit>,
 }
 
 impl Drop for Credit {

@@ -13,6 +13,7 @@ use super::{
     greeting::{CommonMessages, receive_hello, send_hello},
     in_flight::InFlight,
     lane::{FrameReader, Lane, Outgoing, ReadFailure, write_lane},
+    long::{LongFrames, LongTurn, is_long},
     peers::{Refusal, Traffic},
     shared::Shared,
     tls::Fingerprint,
@@ -26,9 +27,7 @@ use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use quinn::{Connection, RecvStream, SendStream};
 use rondel_proto::{
-    frame::{
-        FRAME_BYTES_MAX, FRAME_INLINE_BYTES_MAX, Frame, Head, KEY_BYTES_MAX, REQUEST_BYTES, put_request_head,
-    },
+    frame::{FRAME_INLINE_BYTES_MAX, Frame, Head, KEY_BYTES_MAX, REQUEST_BYTES, put_request_head},
     hello::Hello,
     id::NodeId,
 };
@@ -41,7 +40,7 @@ use std::{
     },
     time::{Duration, Instant},
 };
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 
 /// First byte of a stream that carries many requests.
 pub(super) const STREAM_LANE: u8 = 1;
@@ -92,6 +91,12 @@ struct Ask {
     _held: Reservation,
 }
 
+impl Ask {
+    fn frame_bytes(&self) -> usize {
+        REQUEST_BYTES + self.key.len() + self.body.len()
+    }
+}
+
 /// The state of a link after the handshake.
 struct Up {
     connection: Connection,
@@ -116,6 +121,8 @@ pub(super) struct Link {
     in_flight: InFlight,
     control_budget: Arc<Budget>,
     budget: Arc<Budget>,
+    long: Arc<LongFrames>,
+    long_turn: LongTurn,
     traffic: Arc<Traffic>,
     turn: AtomicU64,
     ended: AtomicBool,
@@ -135,6 +142,8 @@ impl Link {
             in_flight: InFlight::new(0, config.in_flight_max),
             control_budget: Budget::new(CONTROL_QUEUE_BYTES_MAX),
             budget: Budget::part_of(&shared.queued, config.queue_bytes_max),
+            long: shared.long.clone(),
+            long_turn: LongTurn::default(),
             traffic,
             turn: AtomicU64::new(0),
             ended: AtomicBool::new(false),
@@ -151,11 +160,8 @@ impl Link {
         reply: ReplyTo,
     ) -> Option<Instant> {
         let frame_bytes = REQUEST_BYTES + key.len() + body.len();
-        if key.len() > KEY_BYTES_MAX || frame_bytes > FRAME_BYTES_MAX {
-            reply.send(Err(Failure::because(
-                FailureCode::NoRoom,
-                "the request is longer than a frame may be",
-            )));
+        if key.len() > KEY_BYTES_MAX || frame_bytes > self.long.bytes_max() {
+            reply.send(Err(too_long()));
             return None;
         }
         if self.up.get().is_some_and(|up| !up.common.contains(head.service, head.message)) {
@@ -170,7 +176,12 @@ impl Link {
             Class::Control => (&self.control_budget, &self.control_in_flight, &self.control),
             Class::Request => (&self.budget, &self.in_flight, self.next_lane()),
         };
-        let Some(held) = budget.take(frame_bytes) else {
+        let held = if is_long(frame_bytes) {
+            self.long.queue_request(frame_bytes)
+        } else {
+            budget.take(frame_bytes)
+        };
+        let Some(held) = held else {
             reply.send(Err(Failure::because(FailureCode::Overloaded, "too many bytes queued to this peer")));
             return None;
         };
@@ -188,6 +199,11 @@ impl Link {
             lane.push(ask)
         }
         Some(deadline)
+    }
+
+    /// Returns the length of the longest frame that both sides receive, or 0 before the handshake.
+    fn frame_bytes_max(&self) -> usize {
+        self.common().map_or(0, |common| self.long.bytes_max_with(common))
     }
 
     fn next_lane(&self) -> &Lane<Ask> {
@@ -330,6 +346,10 @@ impl Link {
         out.body(&ask.body);
         true
     }
+}
+
+fn too_long() -> Failure {
+    Failure::because(FailureCode::NoRoom, "the request is longer than a frame may be")
 }
 
 fn unsupported() -> Failure {
@@ -553,6 +573,12 @@ async fn send_large(link: Arc<Link>, connection: Connection) {
 
 async fn ask_alone(link: Arc<Link>, (mut sender, receiver): Stream, ask: Ask) {
     let exchange = async {
+        if ask.frame_bytes() > link.frame_bytes_max() {
+            link.answer(ask.correlation, Err(too_long()));
+            return Ok(());
+        }
+
+        let turn = link.long_turn.take(ask.frame_bytes()).await;
         let mut out = Outgoing::default();
         out.gather().extend_from_slice(&[STREAM_OWN]);
         if !link.encode(&ask, link.env.now(), &mut out) {
@@ -560,8 +586,12 @@ async fn ask_alone(link: Arc<Link>, (mut sender, receiver): Stream, ask: Ask) {
         }
         out.write(&mut sender, &link.traffic).await.map_err(|error| error.to_string())?;
         sender.finish().map_err(|error| error.to_string())?;
-        let mut frames = FrameReader::new(&link.env, receiver, FRAME_BYTES_MAX, link.traffic.clone());
+        drop(turn);
+
+        let mut frames = FrameReader::new(&link.env, receiver, link.frame_bytes_max(), link.traffic.clone());
         loop {
+            let len = frames.announced(&link.env).await.map_err(|error| error.to_string())?;
+            let _credit = link.long.reply_credit.take(len).await;
             match frames.next(&link.env).await.map_err(|error| error.to_string())? {
                 Some(frame) => {
                     if link.answered(frame)? {
@@ -595,9 +625,7 @@ async fn receive_large(
         link.env.clone().spawn("transport large reply", async move {
             let is_visit = target.node.is_none();
             let timeout = if is_visit { VISIT_FRAME_TIMEOUT } else { LARGE_FRAME_TIMEOUT };
-            let credit = if is_visit { &shared.visit_reply_credit } else { &shared.reply_credit };
-
-            let received = shared.env.timeout(timeout, receive_alone(credit, &link, stream)).await;
+            let received = shared.env.timeout(timeout, receive_alone(&shared, &link, is_visit, stream)).await;
             // A reply that is late fails only its own request, at its deadline.
             if let Ok(Err(why)) = received {
                 connection.close(close::FRAME.into(), why.as_bytes());
@@ -606,16 +634,27 @@ async fn receive_large(
     }
 }
 
-async fn receive_alone(credit: &Semaphore, link: &Link, stream: RecvStream) -> Result<(), String> {
-    let mut frames = FrameReader::new(&link.env, stream, FRAME_BYTES_MAX, link.traffic.clone());
+async fn receive_alone(
+    shared: &Shared,
+    link: &Link,
+    is_visit: bool,
+    stream: RecvStream,
+) -> Result<(), String> {
+    let (credit, long_credit) = match is_visit {
+        true => (&shared.visit_reply_credit, &shared.long.visit_reply_credit),
+        false => (&shared.reply_credit, &shared.long.reply_credit),
+    };
+    let mut frames = FrameReader::new(&link.env, stream, link.frame_bytes_max(), link.traffic.clone());
     // The peer resets the stream of a reply that has expired. Its other replies go on.
     let judge = |error: ReadFailure| if error.is_violation() { Err(error.to_string()) } else { Ok(()) };
 
     let len = match frames.announced(&link.env).await {
-        Ok(len) => u32::try_from(len).unwrap_or(u32::MAX),
+        Ok(len) => len,
         Err(error) => return judge(error),
     };
-    let Ok(_credit) = credit.acquire_many(len).await else { return Ok(()) };
+    let long = long_credit.take(len).await;
+    let permits = if long.is_some() { 0 } else { u32::try_from(len).unwrap_or(u32::MAX) };
+    let Ok(_credit) = credit.acquire_many(permits).await else { return Ok(()) };
     let frame = match frames.next(&link.env).await {
         Ok(frame) => frame,
         Err(error) => return judge(error),

@@ -28,6 +28,7 @@ mod identify;
 mod in_flight;
 mod lane;
 mod link;
+mod long;
 mod mtu_probe;
 mod path;
 mod peers;
@@ -274,9 +275,15 @@ impl Transport {
     /// * `Unreachable` if no connection can be made, or the node is not a member.
     /// * `Overloaded`, at once, if too much is queued.
     /// * `Unsupported` if the peer has another schema for the message.
-    /// * `NoRoom` if the request exceeds the maximum frame size.
+    /// * `NoRoom` if the request exceeds the longest frame that the peer receives.
     pub fn request(&self, to: NodeId, head: Head, key: &[u8], body: Bytes, reply: ReplyTo) {
         self.0.shared.ask(Class::Request, to, head, key, body, reply);
+    }
+
+    /// Lowers the length of the longest frame, so that a test can exceed it cheaply.
+    #[doc(hidden)]
+    pub fn limit_frames(&self, bytes_max: usize) {
+        self.0.shared.long.lower_bytes_max(bytes_max);
     }
 
     /// Like [`Transport::request`], on the control stream, which other requests can't block. It is for the failure

@@ -7,6 +7,7 @@ use super::{
     close,
     formats::MemberFormats,
     link::{Class, Link, Target},
+    long::{self, LongFrames},
     mtu_probe,
     peers::{Peers, Refusal, check_release, not_a_member, same_lineage},
     quic,
@@ -77,6 +78,7 @@ pub(super) struct Shared {
     pub(super) reply_credit: Semaphore,
     /// A reply from a non-member may hold its credit for an hour, so it must not take that of the members.
     pub(super) visit_reply_credit: Semaphore,
+    pub(super) long: Arc<LongFrames>,
     pub(super) detours: RetryBudget,
     /// The handshakes that this transport has begun.
     pub(super) handshakes: AtomicU64,
@@ -110,6 +112,7 @@ impl Shared {
             request_credit: Semaphore::new(credit_bytes),
             reply_credit: Semaphore::new(credit_bytes),
             visit_reply_credit: Semaphore::new(credit_bytes),
+            long: Arc::new(LongFrames::new()),
             detours: RetryBudget::new(BudgetLimits::DETOURS),
             handshakes: AtomicU64::new(0),
             mtu_probes: Arc::new(Semaphore::new(mtu_probe::PROBES_MAX)),
@@ -190,7 +193,7 @@ impl Shared {
     }
 
     pub(super) fn set_hello(&self, mut hello: Hello) {
-        hello.messages.push(tunnel::SUPPORT);
+        hello.messages.extend([tunnel::SUPPORT, long::SUPPORT]);
         let Identity { node, store, boot, nonce, .. } = self.identity;
         let hello = Arc::new(Hello { node, store, boot, nonce, ..hello });
         let before = {

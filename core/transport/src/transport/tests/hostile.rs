@@ -7,15 +7,15 @@ use quinn::{Connection, ConnectionError, Endpoint, RecvStream, SendStream};
 use rondel_proto::frame::{FRAME_BYTES_MAX, FRAME_INLINE_BYTES_MAX, put_reply, put_request};
 
 /// A peer with correct QUIC and TLS that sends whatever bytes the test writes.
-struct Raw {
+pub(super) struct Raw {
     env: Env,
-    endpoint: Endpoint,
+    pub(super) endpoint: Endpoint,
     identity: Identity,
-    at: Peer,
+    pub(super) at: Peer,
 }
 
 impl Raw {
-    fn start(node: u128) -> Self {
+    pub(super) fn start(node: u128) -> Self {
         let env = Env::production();
         let identity = identity(&env, node);
         let tls = Tls::new(env.clone(), &identity.certificate_der, &identity.key_pkcs8_der);
@@ -28,7 +28,7 @@ impl Raw {
         Self { env, endpoint, identity, at }
     }
 
-    fn hello(&self) -> Hello {
+    pub(super) fn hello(&self) -> Hello {
         let Identity { node, store, boot, nonce, .. } = self.identity;
         Hello { node, store, boot, nonce, ..hello() }
     }
@@ -40,7 +40,7 @@ impl Raw {
     }
 
     /// Dials and completes a correct handshake.
-    async fn greet(&self, to: &Node) -> (Connection, SendStream, RecvStream) {
+    pub(super) async fn greet(&self, to: &Node) -> (Connection, SendStream, RecvStream) {
         let connection = self.dial(to).await;
         let (mut sender, mut receiver) = connection.open_bi().await.unwrap();
         greeting::send_hello(&mut sender, &self.hello()).await.unwrap();

@@ -2,6 +2,7 @@
 
 mod hostile;
 mod idle;
+mod long;
 mod requests;
 mod routes;
 mod simulated;

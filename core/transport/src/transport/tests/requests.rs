@@ -1,7 +1,7 @@
 //! Request tests: delivery, failures, deadlines and limits.
 
 use super::*;
-use rondel_proto::frame::{FRAME_BYTES_MAX, flags};
+use rondel_proto::frame::{LONG_FRAME_BYTES_MAX, flags};
 
 #[tokio::test]
 async fn a_request_arrives_whole_and_its_reply_comes_back() {
@@ -46,9 +46,10 @@ async fn long_frames_travel_beside_the_shared_streams() {
         let body = Bytes::from(vec![1; len]);
         assert_eq!(one.ask(two.at.node, head(ECHO), body.clone()).await.unwrap(), body);
     }
-    let too_long = Bytes::from(vec![0; FRAME_BYTES_MAX]);
+    let too_long = Bytes::from(vec![0; LONG_FRAME_BYTES_MAX]);
     assert_eq!(code(one.ask(two.at.node, head(ECHO), too_long).await), FailureCode::NoRoom);
-    let grown = one.ask(two.at.node, head(GROW), (64_u32 << 20).to_le_bytes().to_vec()).await;
+    let too_long = u32::try_from(LONG_FRAME_BYTES_MAX).unwrap();
+    let grown = one.ask(two.at.node, head(GROW), too_long.to_le_bytes().to_vec()).await;
     assert_eq!(code(grown), FailureCode::Dropped);
 }
 
