@@ -4,7 +4,7 @@
 //! never change: another layout needs another [`VERSION`].
 
 use super::FormatError;
-use crate::{consensus::PropertySet, request::ITEM_BYTES_MAX};
+use crate::{consensus::PropertySet, request::MERGED_ITEM_BYTES_MAX};
 use rondel_proto::{Msg, Wire as _, frame::KEY_BYTES_MAX, wire};
 use std::{fmt, io};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -17,8 +17,8 @@ const FRAME_HEAD_BYTES: u64 = 36;
 /// A batch ends with the row that reaches either limit.
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_ROWS: usize = 1024;
-/// Bounds a reader's memory. A merge can make an item larger than any single write.
-const FRAME_BYTES_MAX: usize = 4 * ITEM_BYTES_MAX;
+/// Bounds a reader's memory. The largest item may follow a batch that is almost full.
+const FRAME_BYTES_MAX: usize = MERGED_ITEM_BYTES_MAX + 4 * BATCH_BYTES;
 
 /// What a backup holds.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -78,6 +78,7 @@ pub use reports::{
     garbage::GarbageSearchError,
     hot_keys::{HotKey, HotSpots},
     network::NetworkStatus,
+    oversized::OversizedKey,
     repairs::{MemberRepair, PartitionRepair, Repairs},
     ring_events::RingEvents,
     ring_view::{RingView, ServedSlot, SlotView},

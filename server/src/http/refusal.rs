@@ -251,9 +251,10 @@ impl Refusal {
             }
             // Clients match Riak's text, so the causes follow on lines of their own.
             RequestError::Unmet { requirement, need, have, failures }
-                if failures
-                    .iter()
-                    .any(|(_, failure)| failure.code == rondel_core::reply::FailureCode::NoRoom) =>
+                if failures.iter().any(|(_, failure)| {
+                    failure.code == rondel_core::reply::FailureCode::NoRoom
+                        || rondel_core::request::is_unsendable(failure)
+                }) =>
             {
                 let unmet = RequestError::Unmet { requirement, need, have, failures: Vec::new() };
                 let mut refusal = Self::from(request_error(unmet, side));

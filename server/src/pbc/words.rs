@@ -88,7 +88,9 @@ pub(crate) fn request_error(error: RequestError, side: Side) -> RiakError {
     match error {
         // Riak's message would hide that an operator must act.
         RequestError::Unmet { ref failures, .. }
-            if failures.iter().any(|(_, failure)| is_of_store(failure)) =>
+            if failures
+                .iter()
+                .any(|(_, failure)| is_of_store(failure) || rondel_core::request::is_unsendable(failure)) =>
         {
             RiakError::coded(code, error)
         }

@@ -32,7 +32,7 @@ use crate::{
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rondel_proto::{
     Msg, Wire,
-    frame::Head,
+    frame::{Head, flags},
     id::{NodeId, Position},
 };
 use rustc_hash::FxHashSet;
@@ -85,6 +85,8 @@ pub(crate) struct Difference {
     pub(crate) copies: Vec<Copy>,
     /// Positions of rows that are corrupt at the source.
     pub(crate) damaged: Vec<Position>,
+    /// Whether the source has left out a row that is too large to send.
+    pub(crate) has_unsendable: bool,
     /// Where the next slice starts; `None` at the end.
     pub(crate) next: Option<RowPlace>,
 }
@@ -92,6 +94,11 @@ pub(crate) struct Difference {
 /// Request kinds: the rows that the requester lacks, or which of its rows the responder lacks.
 const ROWS: u8 = 0;
 const MISSING: u8 = 1;
+
+/// Bits of the first byte of a slice. Only a request with [`flags::HEEDFUL`] gets the second, since earlier releases would
+/// take it for the first.
+const IS_LAST: u8 = 1;
+const HAS_UNSENDABLE: u8 = 2;
 
 /// Fetches the next slice of rows, up to position `last`, that the source has and that are absent or different here.
 pub(crate) async fn missing_here(
@@ -187,6 +194,7 @@ async fn ask(
     }
     digests.iter().for_each(|digest| body.put_u64_le(digest.0));
     let head = Head {
+        flags: flags::HEEDFUL,
         slots: of.slots,
         ver: topology.ver(part.partition),
         position: part.partition.first(),
@@ -357,7 +365,7 @@ pub async fn serve(
         ROWS => {
             let is_moving = part.is_moving(topology);
             let size = slice_size(shared, is_moving);
-            let rows = rows_beyond(shared, part, head.slots != 0, (after, upto), digests, size).await?;
+            let rows = rows_beyond(shared, part, head, (after, upto), digests, size).await?;
             if is_moving {
                 shared.handoff.pacing.note_sent(rows.len(), shared.env.now());
             }
@@ -394,12 +402,14 @@ fn exported(shared: &Shared, service: &ErasedService, item: Bytes) -> Bytes {
 async fn rows_beyond(
     shared: &Arc<Shared>,
     part: Part,
-    as_owner: bool,
+    head: &Head,
     (after, upto): (Option<RowPlace>, Option<RowPlace>),
     digests: Vec<Digest>,
     size: SliceSize,
 ) -> Outcome {
     let service = &shared.master.services[part.service];
+    let as_owner = head.slots != 0;
+    let may_leave_out = head.flags & flags::HEEDFUL != 0 && !service.holds_registers();
     if after.is_none() {
         // Flush the writes that this node admitted before it knew the request's `ver`, or the comparison would miss them.
         shared.master.pass(part.partition, shared.env.now() + DEADLINE).await?;
@@ -423,6 +433,7 @@ async fn rows_beyond(
         (reached, end) = (Some(upto.clone()), false);
     }
     let (mut copies, mut damaged) = (Vec::new(), Vec::new());
+    let mut has_unsendable = false;
     for (number, (at, row)) in rows.into_iter().enumerate() {
         if number % ROWS_PER_TURN == ROWS_PER_TURN - 1 {
             tokio::task::yield_now().await;
@@ -437,8 +448,13 @@ async fn rows_beyond(
             Ok(Row { n_val, body: Body::Item(item), .. }) if n_val > part.slot => {
                 let is_known = !known.is_empty()
                     && (service.digest)(&at.key, &item).is_ok_and(|digest| known.contains(&digest.0));
-                if !is_known {
+                if is_known {
+                    continue;
+                }
+                if shared.master.check_size(part.service, part.partition, &at, item.len()) || !may_leave_out {
                     copies.push((at, n_val, exported(shared, service, item)));
+                } else {
+                    has_unsendable = true;
                 }
             }
             Ok(Row { body: Body::Item(_), .. }) => {}
@@ -462,7 +478,8 @@ async fn rows_beyond(
         shared.master.pass(part.partition, shared.env.now() + DEADLINE).await?;
     }
     let mut out = BytesMut::new();
-    out.put_u8(u8::from(end));
+    let bit = |is_set, bit| if is_set { bit } else { 0 };
+    out.put_u8(bit(end, IS_LAST) | bit(has_unsendable, HAS_UNSENDABLE));
     let (position, key) = reached.unwrap_or((part.partition.last(), Bytes::new()));
     put_place(&mut out, position, &key);
     out.put_u32_le(u32::try_from(damaged.len()).expect("a slice has few rows"));
@@ -511,7 +528,7 @@ async fn missing(
 
 fn parse_difference(mut body: Bytes) -> Result<Difference, Failure> {
     let bad = || Failure::because(FailureCode::BadRequest, "an answer to a comparison that does not decode");
-    let end = body.try_get_u8().map_err(|_| bad())? != 0;
+    let bits = body.try_get_u8().map_err(|_| bad())?;
     let reached = take_place(&mut body).ok_or_else(bad)?;
     let count = body.try_get_u32_le().map_err(|_| bad())?;
     let mut damaged = Vec::new();
@@ -522,5 +539,6 @@ fn parse_difference(mut body: Bytes) -> Result<Difference, Failure> {
     while !body.is_empty() {
         copies.push(take_copy(&mut body).ok_or_else(bad)?);
     }
-    Ok(Difference { copies, damaged, next: (!end).then_some(reached) })
+    let next = (bits & IS_LAST == 0).then_some(reached);
+    Ok(Difference { copies, damaged, has_unsendable: bits & HAS_UNSENDABLE != 0, next })
 }

@@ -297,7 +297,7 @@ pub(crate) async fn pull(
     loop {
         turn::comes(&shared.env, &*shared.durable).await;
         let (began, collected) = (shared.env.now(), acceptor.lock().collected());
-        let Difference { mut copies, damaged, next } =
+        let Difference { mut copies, damaged, next, .. } =
             compare::missing_here(shared, topology, from, part, (after.as_ref(), last)).await?;
         copies.retain(|copy| is_wanted(copy.n));
         summary.rows += copies.len() as u64;

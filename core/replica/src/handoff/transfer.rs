@@ -17,6 +17,7 @@ use crate::{
     topology::Topology,
     vnode::{
         master::{absorb_body, core_message},
+        oversized,
         service::items_table,
     },
 };
@@ -80,6 +81,8 @@ pub struct Transfer<'a> {
 
 impl Transfer<'_> {
     /// Returns the number of rows fetched. Each slice is requested while the previous one is written.
+    ///
+    /// A row that is too large to send is skipped. A move then [fails](oversized::unsendable), once it has the other rows.
     pub(crate) async fn run(&self) -> Result<u64, Failure> {
         self.run_noting_losses(&mut Vec::new()).await
     }
@@ -101,8 +104,10 @@ impl Transfer<'_> {
         let before = self.first.0.checked_sub(1).filter(|_| self.first != self.part.partition.first());
         let (mut begun, mut rows) = (env.now(), 0);
         let mut slice = self.ask(before.map(|position| (Position(position), Bytes::new())), lost).await?;
+        let mut is_incomplete = false;
         loop {
-            let Difference { copies, damaged, next } = slice;
+            let Difference { copies, damaged, has_unsendable, next } = slice;
+            is_incomplete |= has_unsendable && matches!(self.why, TransferKind::Move { .. });
             let next = next.filter(|(position, _)| *position <= self.last);
             rows += copies.len() as u64;
             self.count(&copies, next.as_ref());
@@ -114,7 +119,7 @@ impl Transfer<'_> {
             let Some(place) = next else {
                 absorbed.await?;
                 self.yield_to_clients(begun).await;
-                return Ok(rows);
+                return if is_incomplete { Err(oversized::unsendable()) } else { Ok(rows) };
             };
             let worked = env.now() - begun;
             let _turn = self.turn().await;
@@ -168,7 +173,7 @@ impl Transfer<'_> {
             });
             reported.retain(|keys| !lost.contains(keys));
             lost.extend(reported);
-            Difference { copies, damaged: Vec::new(), next }
+            Difference { copies, damaged: Vec::new(), has_unsendable: false, next }
         } else {
             compare::missing_here(shared, topology, self.from, self.part, (after, self.last)).await?
         };

@@ -187,6 +187,11 @@ pub async fn rows(
             match (digest_of(of, &at, &row), of.row(&at, &row, false)) {
                 (Some(digest), _) if known.contains(&digest.0) => {}
                 _ if !scope.of(of.name, &at.key).compared => {}
+                (_, Ok(Row { body: Body::Item(item), .. }))
+                    if !shared.master.check_size(service, partition, &at, item.len()) =>
+                {
+                    found.unread += 1;
+                }
                 (Some(_), Ok(Row { body: Body::Item(item), .. }))
                     if item.len() > BYTES_MAX && large_rows == LargeRows::Name =>
                 {

@@ -110,9 +110,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub use crate::limits::ITEM_BYTES_MAX;
+pub use crate::limits::{ITEM_BYTES_MAX, MERGED_ITEM_BYTES_MAX};
 #[doc(hidden)]
-pub use crate::limits::N_DEFAULT;
+pub use crate::{limits::N_DEFAULT, vnode::oversized::is_unsendable};
 
 /// A message whose replies from several replicas can be merged.
 #[diagnostic::on_unimplemented(
@@ -500,9 +500,16 @@ struct Plan {
     request_id: RequestId,
 }
 
+/// A restored item also gets the version vector of the item that it supersedes.
+const RESTORE_BYTES_MAX: usize = MERGED_ITEM_BYTES_MAX + (2 << 20);
+
 fn checked(body: Bytes) -> Result<Bytes, RequestError> {
-    if body.len() > ITEM_BYTES_MAX {
-        return Err(RequestError::TooLarge { len: body.len(), max: ITEM_BYTES_MAX });
+    within(body, ITEM_BYTES_MAX)
+}
+
+fn within(body: Bytes, max: usize) -> Result<Bytes, RequestError> {
+    if body.len() > max {
+        return Err(RequestError::TooLarge { len: body.len(), max });
     }
     Ok(body)
 }
@@ -519,6 +526,17 @@ impl<V: Handle<M>, M: Message> IntoFuture for Request<V, Update<M>> {
         Box::pin(async move {
             self.check_is_registered::<M>()?;
             self.updated(M::ID, self.kind.0.encode()).await
+        })
+    }
+}
+
+impl<V: Handle<M>, M: Message> Request<V, Update<M>> {
+    /// Sends an update that restores a whole item, which may have up to [`MERGED_ITEM_BYTES_MAX`].
+    #[doc(hidden)]
+    pub fn restoring(self) -> BoxFuture<Result<M::Reply, RequestError>> {
+        Box::pin(async move {
+            self.check_is_registered::<M>()?;
+            self.updated_within(M::ID, self.kind.0.encode(), RESTORE_BYTES_MAX).await
         })
     }
 }
@@ -549,9 +567,18 @@ impl<V: Vnode, K> Request<V, K> {
     }
 
     /// Runs a message on a coordinator, which replicates the result.
-    async fn updated<R: Wire>(&self, message: u16, body: Bytes) -> Result<R, RequestError> {
+    fn updated<R: Wire>(&self, message: u16, body: Bytes) -> impl Future<Output = Result<R, RequestError>> {
+        self.updated_within(message, body, ITEM_BYTES_MAX)
+    }
+
+    async fn updated_within<R: Wire>(
+        &self,
+        message: u16,
+        body: Bytes,
+        bytes_max: usize,
+    ) -> Result<R, RequestError> {
         let plan = self.plan()?;
-        let body = checked(body)?;
+        let body = within(body, bytes_max)?;
         let (shared, index) = (&self.service.shared, self.service.index);
         let started = plan.started;
 

@@ -23,7 +23,8 @@ use crate::{
     store::RowKey,
     topology::Topology,
     vnode::{
-        Digest, Settled, StalenessReport, fence::newer_ver, fetch, master::core_message, schema::former,
+        Digest, Settled, StalenessReport, fence::newer_ver, fetch, master::core_message, oversized,
+        schema::former,
     },
 };
 use bytes::{Buf, Bytes};
@@ -608,7 +609,9 @@ impl Reading {
     }
 
     fn understand(&mut self, outcome: Outcome) -> Result<ReplicaResponse, Failure> {
-        let mut body = outcome?;
+        let explained =
+            |failure: Failure| if failure.is_of_long_reply() { oversized::unsendable() } else { failure };
+        let mut body = outcome.map_err(explained)?;
         let bad = |what: &str| Failure::because(FailureCode::BadRequest, what);
         let lack = fetch::take_lack(&mut body)?;
         let kind = body.try_get_u8().map_err(|_| bad("an empty answer to a fetch"))?;

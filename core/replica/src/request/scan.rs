@@ -11,7 +11,8 @@
 //! After a ring split, the scan of a partition resumes by position and continues through the partition's children.
 //!
 //! Pages stream with back-pressure. Anything that can't be read, even one row, is an error in the stream and never a
-//! silent omission. The error for a corrupt row names its key, and the other rows of its partition follow.
+//! silent omission. The error for a row that is corrupt or too large to send names its key, and the other rows of its
+//! partition follow.
 
 pub mod changes;
 mod page;

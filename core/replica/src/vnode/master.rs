@@ -24,6 +24,7 @@ use super::{
     },
     marks::Marks,
     notify::{audience::WatchRegistry, followers::Followers},
+    oversized::OversizedRows,
     schema::former,
     service::{ErasedService, items_table},
     state::Digest,
@@ -155,6 +156,14 @@ impl VnodeMaster {
 
     pub fn marks(&self) -> &Marks {
         &self.context.marks
+    }
+
+    pub fn oversized(&self) -> &OversizedRows {
+        &self.context.oversized
+    }
+
+    pub(super) fn now(&self) -> Instant {
+        self.context.env.now()
     }
 
     pub fn acceptors(&self) -> &Acceptors {

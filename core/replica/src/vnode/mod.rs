@@ -35,6 +35,8 @@ pub mod master;
 pub(crate) mod missed;
 pub(crate) mod notify;
 #[doc(hidden)]
+pub mod oversized;
+#[doc(hidden)]
 pub mod schema;
 #[doc(hidden)]
 pub mod service;

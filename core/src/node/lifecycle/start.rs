@@ -58,12 +58,14 @@ use crate::{
     transport::{self, Identity, Transport, TransportConfig},
     vnode::{
         DotSource, ErasedService, HintLedger, MissedWrites, NodeClock, Storage, Vnode, acceptors::Acceptors,
-        lane::context::LaneContext, marks::Marks, master::VnodeMaster, schema::former, service::families,
+        lane::context::LaneContext, marks::Marks, master::VnodeMaster, oversized::OversizedRows,
+        schema::former, service::families,
     },
 };
 use parking_lot::Mutex;
 use rondel_proto::{
     boxed,
+    frame::LONG_FRAME_BYTES_MAX,
     hello::{Hello, Known},
     id::Lineage,
 };
@@ -91,6 +93,7 @@ pub struct Builder {
     formers: Vec<ErasedService>,
     upgrade_after: Duration,
     store_options: StoreOptions,
+    frame_bytes_max: usize,
     audits_deltas: bool,
     pub(crate) audits_vnodes: bool,
     seeds: Vec<HostPort>,
@@ -182,6 +185,7 @@ impl Cluster {
             formers: Vec::new(),
             upgrade_after: UPGRADE_AFTER,
             store_options: StoreOptions::default(),
+            frame_bytes_max: LONG_FRAME_BYTES_MAX,
             audits_deltas: false,
             audits_vnodes: false,
             seeds: Vec::new(),
@@ -248,6 +252,15 @@ impl Builder {
     #[must_use]
     pub fn store_options(mut self, options: StoreOptions) -> Self {
         self.store_options = options;
+        self
+    }
+
+    /// Lowers the longest frame between nodes, so that a test can exceed it cheaply. The largest item is 4 MiB smaller.
+    #[cfg(feature = "testing")]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn limit_frames(mut self, bytes_max: usize) -> Self {
+        self.frame_bytes_max = bytes_max;
         self
     }
 
@@ -344,6 +357,7 @@ impl Builder {
             formers,
             upgrade_after,
             store_options,
+            frame_bytes_max,
             audits_deltas,
             audits_vnodes,
             seeds,
@@ -396,6 +410,8 @@ impl Builder {
         let (door, hello) = (Arc::new(Door::default()), hello_of(&data, &services, format_max));
         let transport = listen(&env, &config, &data, &hello, &door, false)?;
         let bulk = listen(&env.bulk(), &config, &data, &hello, &door, true)?;
+        transport.limit_frames(frame_bytes_max);
+        bulk.limit_frames(frame_bytes_max);
         let me = Occupant { node: data.node(), store: data.store() };
         let safeguards = SafeguardsFile::open(&env, &data).await?;
         let joiner = joining::Joiner {
@@ -438,6 +454,7 @@ impl Builder {
                 audience: Arc::default(),
                 followers: Arc::default(),
                 marks: Arc::new(Marks::new(durable.clone())),
+                oversized: Arc::new(OversizedRows::new(frame_bytes_max)),
                 acceptors,
                 audits_vnodes,
                 deferred: Arc::default(),

@@ -7,6 +7,7 @@ pub(super) mod garbage;
 pub(super) mod hot_keys;
 pub(super) mod network;
 pub(super) mod overload;
+pub(super) mod oversized;
 mod polling;
 pub(super) mod repairs;
 pub(super) mod ring_events;

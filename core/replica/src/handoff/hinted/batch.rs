@@ -1,8 +1,9 @@
 //! Batched hinted handoff: sends a node its items in messages of up to a megabyte, in position order, with several in flight.
 //! The receiver answers when all that it accepted is durable.
 //!
-//! Each node is served independently, so a slow one delays no other. Two kinds of hints are delivered one by one
-//! instead: those for a moving slot, which two nodes must receive, and those whose item can't be read locally.
+//! Each node is served independently, so a slow one delays no other. Three kinds of hints are delivered one by one
+//! instead: those for a moving slot, which two nodes must receive; those whose item can't be read locally; and those whose
+//! item is oversized, and may not fit into the receiver's frames.
 
 use super::{AWAITED_WALK_PERIOD, DELIVERIES_MAX, Hint, HintWalk, delivery_timeout};
 use crate::{
@@ -198,6 +199,7 @@ impl Delivery {
         let mut alone = Vec::new();
         let mut body = BytesMut::new();
         for (row, hint) in hinted {
+            let row = row.filter(|row| !self.shared.master.oversized().is_oversized(row.len()));
             let copy = row.and_then(|row| walk.decode(&hint.item, &row));
             match self.target(partition, hint.slot).zip(copy) {
                 Some((target, copy)) => {

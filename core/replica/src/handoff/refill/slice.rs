@@ -3,7 +3,7 @@
 //! A request carries a range of positions within a partition, a cursor, and the requester's lowest slot. Only items
 //! whose n_val is greater than that slot are returned.
 //!
-//! With the tag [`WITH_LOSSES`], the reply also names the keys that the source has lost or can't read.
+//! With the tag [`WITH_LOSSES`], the reply also names the keys that the source has lost, can't read or can't send.
 //!
 //! A rebuild can't use the message of [`compare`](crate::anti_entropy::compare): a node that has lost rows has no
 //! trustworthy digests, a source that has lost rows itself must still respond, and earlier releases send this message.
@@ -136,7 +136,9 @@ pub async fn serve(
     let mut items = Vec::new();
     for (at, bytes) in &slice.rows {
         let mut is_intact = false;
-        if let Ok(Row { tag, n_val, body: Body::Item(item), .. }) = of.row(at, bytes, false) {
+        if let Ok(Row { tag, n_val, body: Body::Item(item), .. }) = of.row(at, bytes, false)
+            && shared.master.check_size(service, partition, at, item.len())
+        {
             is_intact = !tag.is_partial();
             items.extend((n_val > slot).then_some((at, n_val, item)));
         }

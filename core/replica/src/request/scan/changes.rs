@@ -67,7 +67,8 @@ enum ChangesReply {
 struct ChangedRow {
     position: u64,
     key: Vec<u8>,
-    /// The member's replica, if reads may not reach it: that of a fallback, or of a slot's future owner.
+    /// The member's replica, if reads may not reach it: that of a fallback, or of a slot's future owner. It is empty if it
+    /// is too large to send.
     item: Option<Vec<u8>>,
 }
 
@@ -355,6 +356,9 @@ impl Scan {
         let of = &self.shared.master.services[found.service];
         let mut merged = found.item;
         for replica in listers.into_iter().filter_map(|(_, item)| item).map(Bytes::from) {
+            if replica.is_empty() {
+                return Err(Failure::new(FailureCode::Corrupt));
+            }
             let absorbed = merged.as_ref().map(|held| (of.merge)(held, &replica)).transpose();
             merged = match absorbed.map_err(|bad| Failure::because(FailureCode::NotReady, bad))? {
                 Some(Absorbed::Changed(both)) => Some(both),
@@ -364,8 +368,7 @@ impl Scan {
         }
 
         let shown = merged.and_then(|item| of.shown(item, self.shared.env.unix_ms()));
-        let scanned = &self.shared.master.services[self.service];
-        shown.map_or(Ok(None), |item| scanned.scan(self.message, &self.query, at, &item))
+        shown.map_or(Ok(None), |item| self.evaluate(at, &item))
     }
 
     /// Makes a value that only a minority has accepted either chosen or impossible. Returns whether that has succeeded.
@@ -421,7 +424,11 @@ pub async fn serve(shared: &Arc<Shared>, service: usize, body: Bytes) -> Outcome
             false => store.read(vec![at.clone()]).await.map_err(failed)?.pop().flatten(),
         };
         let item = row.and_then(|row| match of.row(at, &row, false) {
-            Ok(Row { body: Body::Item(item), .. }) => Some(item.to_vec()),
+            Ok(Row { body: Body::Item(item), .. }) => {
+                let is_sendable =
+                    shared.master.check_size(service, listed.partition(at.position), at, item.len());
+                Some(if is_sendable { item.to_vec() } else { Vec::new() })
+            }
             _ => None,
         });
         bytes += at.key.len() + item.as_ref().map_or(0, Vec::len);

@@ -106,6 +106,7 @@ pub async fn serve(
             }
             continue;
         };
+        let is_sendable = shared.master.check_size(service, partition, at, item.len());
         let reply = match &evaluation {
             Evaluation::Stored(query) => query.reply(of, n_val, item),
             Evaluation::Message => {
@@ -113,7 +114,9 @@ pub async fn serve(
             }
         };
         if let Some(reply) = reply {
-            put_row(&mut out, at.position, &at.key, Some(&reply));
+            // A listing needs only the key of a row that is too large to send.
+            let fits = is_sendable || reply.len() <= PAGE_BYTES_MAX;
+            put_row(&mut out, at.position, &at.key, fits.then_some(&reply));
         }
     }
     Ok(out.freeze())

@@ -15,17 +15,28 @@ use bytes::Bytes;
 use rondel_proto::id::Position;
 
 impl Scan {
-    /// Evaluates the scan on the result of a quorum read. Fails with `Corrupt` if too few replicas are intact for a quorum.
+    /// Evaluates the scan on the result of a quorum read. Fails with `Corrupt` if too few replicas are intact for a quorum,
+    /// or the row is too large to send.
     pub(super) async fn read(
         &self,
         position: Position,
         key: &Bytes,
         n: u8,
     ) -> Result<Option<Bytes>, Failure> {
-        let of = &self.shared.master.services[self.service];
         let at = self.shared.master.row(self.service, position, key.clone());
         let item = self.read_majority(&at, n).await?.shown(&self.shared);
-        item.map_or(Ok(None), |item| of.scan(self.message, &self.query, &at, &item))
+        item.map_or(Ok(None), |item| self.evaluate(&at, &item))
+    }
+
+    /// Evaluates the scan on an item. An owner could return a reply that is too large to send, but no restore would take it.
+    pub(super) fn evaluate(&self, at: &RowKey, item: &Bytes) -> Result<Option<Bytes>, Failure> {
+        let master = &self.shared.master;
+        match master.services[self.service].scan(self.message, &self.query, at, item)? {
+            Some(reply) if !master.oversized().is_sendable(reply.len()) => {
+                Err(Failure::new(FailureCode::Corrupt))
+            }
+            reply => Ok(reply),
+        }
     }
 
     pub(super) async fn read_majority(&self, at: &RowKey, n: u8) -> Result<read::RawFound, Failure> {
@@ -36,6 +47,7 @@ impl Scan {
                 // In a cluster of one or two nodes, the first corrupt replica already ends a quorum read.
                 let corrupt = error.corrupt_replicas();
                 let is_corrupt = corrupt > usize::from(n - need)
+                    || error.has_unsendable_replica()
                     || corrupt > 0 && self.is_corrupt_on_all_owners(at, n).await;
                 Err(Failure::because(
                     if is_corrupt { FailureCode::Corrupt } else { FailureCode::NotReady },

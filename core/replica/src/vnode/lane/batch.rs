@@ -25,6 +25,7 @@ use crate::{
         load::waits::{Wait, WaitKind, Waits},
         marks::{Mark, Marks},
         notify::{audience::WatchRegistry, followers::Followers},
+        oversized::OversizedRows,
         service::{ErasedService, entries_table, families, hints_table, items_table},
         state::{Digest, Settled},
         time::{uptime::Uptime, wake::Wake},
@@ -48,6 +49,9 @@ pub(crate) struct Side {
     /// The current row's N, and its contribution to the totals of its key prefix.
     weight: Option<(u8, Total)>,
     families: Families,
+    /// Whether the current row is among the `oversized` ones.
+    is_oversized: bool,
+    oversized: Arc<OversizedRows>,
     /// The current row, if it counts towards the totals and may expire.
     expiring_row: Option<Bytes>,
     expiring_changes: Vec<ExpiringChange>,
@@ -182,6 +186,8 @@ impl Side {
             notes: Notes::default(),
             weight: None,
             families: families(&context.services),
+            is_oversized: false,
+            oversized: context.oversized.clone(),
             expiring_row: None,
             expiring_changes: Vec::new(),
             expiry: context.expiry.clone(),
@@ -214,6 +220,16 @@ impl Side {
         self.share = row.map_or(Share::Nothing, |row| Share::of(row));
         self.notes = row.map(|row| Notes::of(row)).unwrap_or_default();
         self.expiring_row = row.filter(|_| may_expire(self.notes)).cloned();
+        self.is_oversized = false;
+        self.note_size(at, row);
+    }
+
+    fn note_size(&mut self, at: &RowKey, row: Option<&Bytes>) {
+        let bytes = row.map_or(0, Bytes::len);
+        let was_oversized = std::mem::replace(&mut self.is_oversized, self.oversized.is_oversized(bytes));
+        if was_oversized || self.is_oversized {
+            self.oversized.record(at, bytes);
+        }
     }
 
     /// Returns how long the current row has had `digest`, if that is recorded.
@@ -391,6 +407,7 @@ impl Side {
 
     pub(crate) fn stage(&mut self, at: RowKey, value: Option<Bytes>) {
         if at.table.holds_rows() {
+            self.note_size(&at, value.as_ref());
             let share = value.as_deref().map_or(Share::Nothing, Share::of);
             let before = std::mem::replace(&mut self.share, share);
             self.sums.extend(SumChange::of(&at, before, share));

@@ -17,6 +17,7 @@ use crate::{
         marks::Marks,
         missed::MissedWrites,
         notify::{audience::WatchRegistry, followers::Followers},
+        oversized::OversizedRows,
         service::ErasedService,
         time::uptime::Uptime,
     },
@@ -48,6 +49,7 @@ pub struct LaneContext {
     pub audience: Arc<WatchRegistry>,
     pub followers: Arc<Followers>,
     pub marks: Arc<Marks>,
+    pub oversized: Arc<OversizedRows>,
     pub acceptors: Acceptors,
     /// Whether each write of a vnode's own state is checked against the keys that it names. Only tests enable this.
     pub audits_vnodes: bool,
