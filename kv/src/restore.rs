@@ -238,6 +238,7 @@ impl Client {
             .service
             .update(self.buckets.row(&bucket, key)?, Restore { object, replace })
             .options(options)
+            .restoring()
             .await
         {
             Ok(false) if outcome == Restored::Done => Ok(Restored::Stays),

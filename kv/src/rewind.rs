@@ -107,7 +107,8 @@ impl Client {
         let restore = Restore { object: superseding(held, target, rewind.at_ms), replace: false };
         let options =
             Options { retry_elsewhere: true, owners: Need::Quorum, ..Writes::default().of_core(&props)? };
-        match self.service.update(self.buckets.row(&bucket, key)?, restore).options(options).await {
+        match self.service.update(self.buckets.row(&bucket, key)?, restore).options(options).restoring().await
+        {
             Err(RequestError::Repeated) => Ok(true),
             written => Ok(written?),
         }

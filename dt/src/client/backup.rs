@@ -121,7 +121,7 @@ impl Client {
         writes: Options,
     ) -> Result<bool, UpdateError> {
         let options = Options { retry_elsewhere: true, ..writes };
-        match self.service.update(self.row(key), merge).options(options).await {
+        match self.service.update(self.row(key), merge).options(options).restoring().await {
             Ok(RestoreReply::Done) | Err(RequestError::Repeated) => Ok(true),
             Ok(RestoreReply::Stays) => Ok(false),
             Err(error) => Err(error.into()),

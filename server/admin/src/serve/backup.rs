@@ -21,7 +21,10 @@ use axum::{
 use bytes::{Bytes, BytesMut};
 use futures_util::stream;
 use rondel_access::Permission::Administer;
-use rondel_core::{env::Env, request::RequestError};
+use rondel_core::{
+    env::Env,
+    request::{MERGED_ITEM_BYTES_MAX, RequestError},
+};
 use rondel_kv::Restored;
 use rondel_server::{
     backup::{
@@ -37,8 +40,10 @@ use std::{io, sync::Arc, time::Duration};
 const PIECE_BYTES: usize = 256 << 10;
 /// A chunk is sent at least this often, even without rows, so that the client can tell a long scan from a dead node.
 const PIECE_EVERY: Duration = Duration::from_secs(5);
-/// The most bytes of rows in one restore request. A single row may be larger.
+/// The longest body of a request about S3 buckets.
 pub(super) const REQUEST_BYTES_MAX: usize = 96 << 20;
+/// The longest body with rows. A batch of a few megabytes may end with the two largest rows of a rewind's step.
+const ROWS_BYTES_MAX: usize = 2 * MERGED_ITEM_BYTES_MAX + (8 << 20);
 
 /// The backups of the node that serves a request, once it runs.
 #[derive(Clone)]
@@ -412,7 +417,7 @@ async fn read_rows(body: Body) -> Result<Vec<Row>, ErrorResponse> {
         message,
         advice: "send what `rondel backup restore` sends",
     };
-    let body = to_bytes(body, REQUEST_BYTES_MAX).await.map_err(|error| bad(error.to_string()))?;
+    let body = to_bytes(body, ROWS_BYTES_MAX).await.map_err(|error| bad(error.to_string()))?;
     let (mut body, mut rows) = (BytesMut::from(body), Vec::<Row>::new());
     while let Some(frame) = Frame::take(&mut body).map_err(|error| bad(error.to_string()))? {
         if let Frame::Row(row) = frame {
