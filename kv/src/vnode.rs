@@ -13,7 +13,7 @@ use crate::{
     restore,
     view::ObjectView,
 };
-use rondel_buckets::SERVICE;
+use rondel_buckets::{SERVICE, parts};
 use rondel_core::{
     causal::{Dot, Entries, Hlc},
     proto::{
@@ -157,7 +157,7 @@ impl Handle<Put> for KvVnode {
         let sibling = Sibling::new(dot, request, hlc, Wire::decode(&put.content));
         // With `allow_mult`, the siblings that the client has not seen stay. Dropping them would lose concurrent writes.
         let object = Object::written(held.as_ref(), &put.context, sibling, allow_mult, ctx.unix_ms());
-        if let Err(refusal) = check_limits(put, &object) {
+        if let Err(refusal) = check_limits(put, ctx.key(), &object) {
             return Ok(PutReply::Refused(refusal));
         }
         if !put.content.indexes.is_empty() {
@@ -207,7 +207,7 @@ fn check_actors(put: &ArchivedPut, held: Option<&Msg<Object>>) -> Result<(), Ref
     Ok(())
 }
 
-fn check_limits(put: &ArchivedPut, object: &Object) -> Result<(), PutRefusal> {
+fn check_limits(put: &ArchivedPut, row: &[u8], object: &Object) -> Result<(), PutRefusal> {
     let (bytes, siblings) = (object.bytes(), object.siblings.len());
     if bytes as u64 > put.object_bytes_max.to_native() {
         return Err(PutRefusal::TooLarge(bytes as u64));
@@ -216,7 +216,11 @@ fn check_limits(put: &ArchivedPut, object: &Object) -> Result<(), PutRefusal> {
         return Err(PutRefusal::TooManySiblings);
     }
     if bytes > OBJECT_BYTES_WARN || siblings > SIBLINGS_WARN {
+        let [bucket_type, bucket, key] = parts(row).unwrap_or_default();
         tracing::warn!(
+            bucket_type = %bucket_type.escape_ascii(),
+            bucket = %bucket.escape_ascii(),
+            key = %key.escape_ascii(),
             bytes,
             siblings,
             "an object has grown large: resolve its siblings, or split its value"
