@@ -74,7 +74,7 @@ impl Report for CreateReport {
         let what = after.as_ref().map_or("full".to_owned(), |after| format!("incremental since {after}"));
         let what = what + &except(&self.copy);
         writeln!(out, "{name}: {what}, {} in {}", counted(*rows, "row"), HumanBytes(*bytes))?;
-        skipped.iter().try_for_each(|key| writeln!(out, "  damaged, and skipped: {key}"))?;
+        skipped.iter().try_for_each(|key| writeln!(out, "  damaged or too large, and skipped: {key}"))?;
         if let Some(why) = &self.not_removed {
             return writeln!(out, "no old backup was removed: {why}");
         }

@@ -382,8 +382,11 @@ impl Status {
     /// Removes the names of keys, which only administrators may see.
     pub fn hide_keys(&mut self) {
         let nodes = std::iter::once(&mut self.node).chain(&mut self.others);
-        let values = nodes.filter_map(|node| node.vitals.as_mut()?.garbage_collection.longest.as_mut());
-        if values.filter_map(|value| value.name.take()).count() > 0 && !self.findings.is_empty() {
+        let names = nodes.filter_map(|node| node.vitals.as_mut()).flat_map(|vitals| {
+            let longest = vitals.garbage_collection.longest.iter_mut().map(|value| &mut value.name);
+            longest.chain(vitals.oversized_keys.iter_mut().map(|key| &mut key.name))
+        });
+        if names.filter_map(Option::take).count() > 0 && !self.findings.is_empty() {
             self.evaluate_rules();
         }
     }

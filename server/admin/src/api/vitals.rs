@@ -76,6 +76,21 @@ pub struct Vitals {
     /// The changes of `n_val` whose replicas are still moving, if the node knows of any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub n_val_changes: Option<super::cluster::NValChanges>,
+    /// The node's keys that are larger than any one write may be, the largest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub oversized_keys: Vec<OversizedKey>,
+}
+
+/// A key that concurrent writes have made larger than any one write may be.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct OversizedKey {
+    /// Its type, bucket and key, separated by slashes. Only administrators get it.
+    pub name: Option<String>,
+    /// The size of the node's replica.
+    pub bytes: u64,
+    /// Whether nodes can still send it to each other.
+    pub is_sendable: bool,
 }
 
 /// The obstacles that a node's last pass of garbage collection has met.

@@ -18,6 +18,7 @@ mod master_keys;
 mod member;
 mod network;
 mod node;
+mod oversized;
 mod placement;
 mod registers;
 mod replicas;
@@ -152,6 +153,7 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     found.extend(load::findings(status, &speaking));
     found.extend(status.cluster.large_groups.iter().map(placement::finding));
     found.extend(ageing::findings(&speaking));
+    found.extend(oversized::findings(&speaking));
     found.extend(clocks::findings(&speaking));
     found.extend(credentials::findings(&speaking));
     found.extend(search::findings(&speaking));

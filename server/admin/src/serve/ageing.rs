@@ -1,7 +1,12 @@
-//! The vitals that show what accumulates over time: fixed capacities, and garbage that is not collected.
+//! The vitals that show what accumulates over time: fixed capacities, garbage that is not collected, and siblings.
 
-use crate::api::vitals::{GarbageCollection, LongValue};
-use rondel_core::{Cluster, consensus::MEMBERS_MAX, feed::FEEDS_MAX, node::LongHistory};
+use crate::api::vitals::{GarbageCollection, LongValue, OversizedKey};
+use rondel_core::{
+    Cluster,
+    consensus::MEMBERS_MAX,
+    feed::FEEDS_MAX,
+    node::{self, LongHistory},
+};
 use rondel_search::Definitions;
 use std::collections::BTreeMap;
 
@@ -39,4 +44,15 @@ fn long_value(history: &LongHistory) -> Option<LongValue> {
     let parts = rondel_buckets::parts(&history.key)?;
     let name = parts.map(crate::escape::visible).join("/");
     Some(LongValue { name: Some(name), actors: history.actors as u64 })
+}
+
+pub(super) fn oversized_keys(cluster: &Cluster) -> Vec<OversizedKey> {
+    let described = |key: node::OversizedKey| {
+        let name = match rondel_buckets::parts(&key.key) {
+            Some(parts) => parts.map(crate::escape::visible).join("/"),
+            None => format!("the key {} of `{}`", crate::escape::visible(&key.key), key.service),
+        };
+        OversizedKey { name: Some(name), bytes: key.bytes as u64, is_sendable: key.is_sendable }
+    };
+    cluster.operator().oversized_keys().into_iter().map(described).collect()
 }

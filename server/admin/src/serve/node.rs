@@ -340,6 +340,7 @@ impl NodeAdmin {
             capacities: self.cluster().map(super::ageing::capacities).unwrap_or_default(),
             garbage_collection: self.cluster().map(super::ageing::garbage_collection).unwrap_or_default(),
             n_val_changes: self.cluster().and_then(super::cluster::n_val_changes),
+            oversized_keys: self.cluster().map(super::ageing::oversized_keys).unwrap_or_default(),
             ..self.watch.vitals()
         }
     }
