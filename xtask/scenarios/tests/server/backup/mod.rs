@@ -5,6 +5,7 @@ mod consistent;
 mod damage;
 mod links;
 mod locality;
+mod oversized;
 mod ranges;
 mod repeated;
 mod search;
