@@ -29,6 +29,8 @@ pub(super) const RESETS_PLACE: &[u8] = &[RESET_TAG];
 
 /// An entry of totals has the name of its series in the low bits of its birth, and only this bit above them.
 const TOTALS_BIRTH: u64 = 1 << 61;
+/// The birth of an entry by which a context says that a share lies in a nested map. No series has the name 0.
+const NESTING_BIRTH: u64 = TOTALS_BIRTH;
 /// The most totals in a context, which travels in a header.
 const CONTEXT_TOTALS_MAX: usize = 96;
 /// A value with this many resets gets none for further counters, until pruning has removed the unused ones.
@@ -90,6 +92,19 @@ impl Share<'_> {
         entries
             .filter(move |(_, total)| is_continued && *total > 0)
             .map(|(actor, counter)| Dot { actor, counter })
+    }
+
+    /// Returns an entry for each nested map that has the share. The totals' hash does not show the counter's path.
+    fn nestings(&self) -> Vec<Dot> {
+        let [Actor { incarnation, .. }, _] = self.entry_actors();
+        let mut nestings = Vec::new();
+        let mut depth = 0;
+        while let Some((step, bytes)) = Step::first(&self.place[depth..]) {
+            let is_nested_map = depth > 0 && matches!(step, Step::Field(Kind::Map, _));
+            depth += bytes;
+            nestings.extend(is_nested_map.then(|| nesting(&self.place[..depth], incarnation)));
+        }
+        nestings
     }
 
     fn entry_actors(&self) -> [Actor; 2] {
@@ -197,16 +212,20 @@ impl CounterRemoval<'_> {
         let Some((dots, totals)) = self.context.filter(|(_, totals)| !totals.is_empty()) else {
             return VersionVector::new();
         };
-        if self.place.is_empty() {
-            return totals.clone();
-        }
 
         let counters =
             BTreeSet::from_iter(self.shares.iter().map(|(share, _)| share.place).chain([self.place]));
         let pairs =
             counters.into_iter().flat_map(|counter| dots.iter().map(move |(actor, _)| (counter, actor)));
-        let meant = BTreeSet::from_iter(pairs.flat_map(|(counter, actor)| subjects(counter, actor)));
-        totals.iter().filter(|(actor, _)| meant.contains(&actor.incarnation)).collect()
+        let known = BTreeSet::from_iter(pairs.flat_map(|(counter, actor)| subjects(counter, actor)));
+
+        let is_removed = |subject: Incarnation| {
+            self.place.is_empty() || known.contains(&subject) || totals.covers(nesting(self.place, subject))
+        };
+        totals
+            .iter()
+            .filter(|(actor, _)| actor.birth != NESTING_BIRTH && is_removed(actor.incarnation))
+            .collect()
     }
 }
 
@@ -223,7 +242,8 @@ impl ArchivedFacts {
         if self.facts.iter().filter_map(ShareSource::counted).nth(CONTEXT_TOTALS_MAX).is_some() {
             return;
         }
-        let totals = Vec::from_iter(shares(&self.facts).iter().flat_map(Share::entries));
+        let shares = shares(&self.facts);
+        let totals = Vec::from_iter(shares.iter().flat_map(|share| share.entries().chain(share.nestings())));
         let Some(room) = CONTEXT_TOTALS_MAX.checked_sub(totals.len()) else { return };
         totals.into_iter().for_each(|entry| context.add(entry));
 
@@ -263,6 +283,12 @@ impl Facts {
         }
         facts
     }
+}
+
+/// Returns the entry that places a subject, and the other one of its share, in a nested map.
+fn nesting(map: &[u8], subject: Incarnation) -> Dot {
+    let hash = Digest::of(&[map, &(subject.0 | 1).to_le_bytes()]).0;
+    Dot { actor: Actor { incarnation: Incarnation(hash), birth: NESTING_BIRTH }, counter: 1 }
 }
 
 /// Returns the numbers that stand for an actor's increments and decrements of a counter.

@@ -12,11 +12,14 @@ use rondel_core::{env::Rng, proto::Msg, vnode::Merged};
 use std::collections::BTreeMap;
 
 const REPLICAS: usize = 3;
-const FIELDS: [&str; 2] = ["a", "b"];
+/// The paths of the counters. Each letter but the last names a nested map.
+const COUNTERS: [&str; 3] = ["a", "mb", "mnc"];
+/// The paths that are removed. The empty one stands for the whole value.
+const REMOVED: [&str; 6] = ["", "a", "m", "mb", "mn", "mnc"];
 const SEEDS: u64 = 300;
 const STEPS: usize = 60;
 
-/// An increment's number, field and amount.
+/// An increment's number, counter and amount.
 type Increment = (usize, &'static str, i64);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,8 +60,8 @@ impl Replica {
     }
 
     fn count(&mut self, increment: Increment, removals: CounterRemovals) {
-        let (_, field, amount) = increment;
-        self.update(Update::of(&Change::Map(MapChange::new().count(field, amount)), None), removals);
+        let (_, path, amount) = increment;
+        self.update(Update::of(&at_path(path, |name| MapChange::new().count(name, amount)), None), removals);
         self.received.insert(increment);
     }
 
@@ -71,15 +74,15 @@ impl Replica {
         Reading { context, received: self.received.clone(), lacks_resets }
     }
 
-    /// Removes a field, or else the whole value.
-    fn remove(&mut self, field: Option<&'static str>, read: &Reading, removals: CounterRemovals) {
+    fn remove(&mut self, path: &'static str, read: &Reading, removals: CounterRemovals) {
         let context = Some(read.context.clone());
-        let update = match field {
-            Some(field) => Update::of(&Change::Map(MapChange::new().remove(field, Kind::Counter)), context),
-            None => Update::delete(context),
+        let kind = if COUNTERS.contains(&path) { Kind::Counter } else { Kind::Map };
+        let update = match path {
+            "" => Update::delete(context),
+            _ => Update::of(&at_path(path, |name| MapChange::new().remove(name, kind)), context),
         };
         self.update(update, removals);
-        self.removed.extend(read.received.iter().filter(|(_, of, _)| field.is_none_or(|field| field == *of)));
+        self.removed.extend(read.received.iter().filter(|(_, counter, _)| counter.starts_with(path)));
     }
 
     fn merge(&mut self, other: &Self) {
@@ -94,13 +97,11 @@ impl Replica {
 
     fn is_exact(&self) -> bool {
         let mut expected = BTreeMap::new();
-        for (_, field, amount) in self.received.difference(&self.removed) {
-            *expected.entry(Field::new(*field, Kind::Counter)).or_insert(0) += i128::from(*amount);
+        for (_, path, amount) in self.received.difference(&self.removed) {
+            *expected.entry((*path).to_owned()).or_insert(0) += i128::from(*amount);
         }
-        let expected =
-            BTreeMap::from_iter(expected.into_iter().map(|(field, sum)| (field, Value::Counter(sum))));
         let found = Msg::to_owned(&self.facts).value(Kind::Map);
-        found.unwrap_or(Value::Map(BTreeMap::new())) == Value::Map(expected)
+        found.map(|value| sums("", value)).unwrap_or_default() == expected
     }
 
     /// Takes the steps on which all members have agreed.
@@ -112,6 +113,27 @@ impl Replica {
                 folding::advance(&self.facts, &agreed).map_or(self.facts.clone(), |it| Msg::new(&it));
             self.facts = forget(&advanced, &agreed).map_or(advanced, |it| Msg::new(&it));
         }
+    }
+}
+
+/// Returns the change of a map that makes `change` to the last field of a path.
+fn at_path(path: &'static str, change: impl FnOnce(&'static str) -> MapChange) -> Change {
+    let (maps, field) = path.split_at(path.len() - 1);
+    Change::Map(
+        maps.chars().rfold(change(field), |inner, map| MapChange::new().within(map.to_string(), inner)),
+    )
+}
+
+/// Returns the counters in a value by their paths.
+fn sums(path: &str, value: Value) -> BTreeMap<String, i128> {
+    match value {
+        Value::Counter(sum) => [(path.to_owned(), sum)].into(),
+        Value::Map(fields) => {
+            let below =
+                |(field, value): (Field, Value)| sums(&format!("{path}{}", field.name.escape_ascii()), value);
+            fields.into_iter().flat_map(below).collect()
+        }
+        other => panic!("no replica has written {other:?}"),
     }
 }
 
@@ -128,18 +150,18 @@ fn is_exact_throughout(seed: u64, without: Option<Rule>) -> bool {
     for step in 0..STEPS {
         let other = replicas[rng.index(REPLICAS)].clone();
         let replica = &mut replicas[rng.index(REPLICAS)];
-        let field = FIELDS[rng.index(FIELDS.len())];
+        let counter = COUNTERS[rng.index(COUNTERS.len())];
         if rng.chance(restart_chance) {
             replica.actor.incarnation = Incarnation(rng.u64());
         }
 
         match rng.below(10) {
-            0..4 => replica.count((step, field, [1, 10, 100, -3][rng.index(4)]), removals),
+            0..4 => replica.count((step, counter, [1, 10, 100, -3][rng.index(4)]), removals),
             4 | 5 => readings.push(replica.read(without != Some(Rule::TotalsInContext))),
             6 => {
                 let read = &readings[rng.index(readings.len())];
                 may_lag |= read.lacks_resets;
-                replica.remove(rng.chance(0.6).then_some(field), read, removals);
+                replica.remove(REMOVED[rng.index(REMOVED.len())], read, removals);
             }
             _ => replica.merge(&other),
         }
@@ -169,7 +191,7 @@ fn a_removal_takes_away_exactly_what_it_has_seen() {
 fn a_fold_sums_only_what_remains() {
     let [mut counting, mut removing] = [1, 2].map(Replica::new);
     counting.count((0, "a", 100), CounterRemovals::Amounts);
-    removing.remove(None, &counting.read(true), CounterRemovals::Amounts);
+    removing.remove("", &counting.read(true), CounterRemovals::Amounts);
     for restart in 1..20 {
         counting.count((restart, "a", 1), CounterRemovals::Amounts);
         counting.actor.birth += 1;
@@ -187,7 +209,7 @@ fn resets_stay_few_however_often_counters_are_removed() {
     let mut count_and_remove = |field: String| {
         let update = Update::of(&Change::Map(MapChange::new().count(field, 1)), None);
         counting.update(update, CounterRemovals::Amounts);
-        removing.remove(None, &counting.read(true), CounterRemovals::Amounts);
+        removing.remove("", &counting.read(true), CounterRemovals::Amounts);
         counting.merge(&removing);
         counting.facts.archived_resets().map_or(0, Entries::count)
     };
