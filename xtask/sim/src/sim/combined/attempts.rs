@@ -43,7 +43,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(super) struct Attempts {
     pub(super) counts: Mutex<AttemptCounts>,
-    pub(super) repeated_forwards: RepeatedForwards,
+    pub(super) resends: NodeResends,
     /// Has a clone for each attempt in progress.
     running: Arc<()>,
 }
@@ -55,9 +55,12 @@ pub(crate) struct AttemptCounts {
     repeated: usize,
 }
 
-/// A recorder of metrics that counts how often nodes have sent a write to a second coordinator.
+/// A recorder of metrics that counts how often nodes have sent a write to a second coordinator, or to a fallback.
 #[derive(Clone, Default)]
-pub(super) struct RepeatedForwards(Arc<AtomicU64>);
+pub(super) struct NodeResends {
+    forwards: Arc<AtomicU64>,
+    hedges: Arc<AtomicU64>,
+}
 
 /// The end of a call.
 pub(super) struct CallOutcome {
@@ -215,13 +218,17 @@ impl Run {
     }
 }
 
-impl RepeatedForwards {
-    pub(super) fn count(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+impl NodeResends {
+    pub(super) fn forwards(&self) -> u64 {
+        self.forwards.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn hedges(&self) -> u64 {
+        self.hedges.load(Ordering::Relaxed)
     }
 }
 
-impl Recorder for RepeatedForwards {
+impl Recorder for NodeResends {
     fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
 
     fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
@@ -230,7 +237,8 @@ impl Recorder for RepeatedForwards {
 
     fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
         match key.name() {
-            "rondel_core_repeated_forwards_total" => Counter::from_arc(self.0.clone()),
+            "rondel_core_repeated_forwards_total" => Counter::from_arc(self.forwards.clone()),
+            "rondel_core_hedged_writes_total" => Counter::from_arc(self.hedges.clone()),
             _ => Counter::noop(),
         }
     }

@@ -16,6 +16,8 @@ use xtask_history::{Operation, Outcome, Request};
 
 /// How often a write looks whether its key is still reserved.
 const RESERVATION_POLL: Duration = Duration::from_millis(100);
+/// Without a fault, every owner has a write this long after its acknowledgement.
+const SLOW_OWNER_MAX: Duration = Duration::from_millis(500);
 
 /// A violation, or else the response to a request.
 pub(super) type Checked<T = ()> = CheckResult<Result<T, Failure>>;
@@ -314,8 +316,9 @@ impl Client<'_> {
             (record.writes.len() - 1, record.highest_token)
         });
 
-        let forwards = &self.site.run.attempts.repeated_forwards;
-        let forwards_before = forwards.count();
+        let resends = &self.site.run.attempts.resends;
+        let forwards_before = resends.forwards();
+        let hedges_before = resends.hedges();
         let what = format!("a write of {version:?} to key {key}");
         let call =
             if may_repeat { self.call(&what, update).await? } else { self.write_once(&what, update).await? };
@@ -346,7 +349,12 @@ impl Client<'_> {
                 if is_overtaken_by_touch { Outcome::Failed } else { outcome },
             );
         }
+        // A fallback that has answered for a slow owner counts towards W, but no read asks it.
+        let may_lack_owner = self.contract.is_faultless
+            && self.contract.quorum == Quorum::Default
+            && resends.hedges() > hedges_before;
         let outcome = match &response {
+            Ok(_) if may_lack_owner => WriteOutcome::Acknowledged(self.now() + SLOW_OWNER_MAX),
             Ok(_) => WriteOutcome::Acknowledged(self.now()),
             Err(Failure::Unknown(_)) => WriteOutcome::Unknown,
             Err(_) => WriteOutcome::Refused,
@@ -361,7 +369,7 @@ impl Client<'_> {
             }
             let write = &mut record.writes[index];
             write.outcome = outcome;
-            write.may_be_repeated &= call.is_repeated || is_abandoned || forwards.count() > forwards_before;
+            write.may_be_repeated &= call.is_repeated || is_abandoned || resends.forwards() > forwards_before;
         });
         Ok(call.response.map(drop))
     }

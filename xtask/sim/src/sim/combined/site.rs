@@ -265,7 +265,7 @@ impl Site {
             run.scenario.swarm().map_or(run.plan.seed % 4 == 1, |it| it.knobs.is_on(Knob::Btrees));
         let btree_starts = if has_btrees { shape.nodes } else { 0 };
         let starts = AtomicU32::new(0);
-        let recorder = Arc::new(run.attempts.repeated_forwards.clone());
+        let recorder = Arc::new(run.attempts.resends.clone());
         TestCluster::with_config(
             &run.control,
             shape,

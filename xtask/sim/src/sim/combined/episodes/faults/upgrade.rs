@@ -105,7 +105,7 @@ fn draw_rollout(mut nodes: Vec<u32>, rng: &mut Rng) -> Vec<RolloutStep> {
 impl Site {
     fn install(&self, node: u32, release: Release) {
         let run = self.run.clone();
-        let recorder = Arc::new(run.attempts.repeated_forwards.clone());
+        let recorder = Arc::new(run.attempts.resends.clone());
         self.cluster.install(node, move |builder| {
             let builder = builder.recorder(recorder.clone());
             release.add_to(Node::add_vnodes(builder, &run), &run.outbox)
