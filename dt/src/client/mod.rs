@@ -256,9 +256,8 @@ impl Client {
         };
         let until = self.cluster.env().now() + asked.options.deadline;
         let options = Options { retry_elsewhere: update.may_be_done_twice(), ..asked.options.clone() };
-        // A new owner may lack the value that the reply shows, or that a removal without a context means.
-        let needs_history = update.return_value || !update.removals.is_empty();
-        let by_first_owner = needs_history && self.is_moving(key);
+        // A new owner may lack the value. It would replicate only the change, and a read of two such replicas would return that.
+        let by_first_owner = self.is_moving(key);
 
         let reply = if update.concerns_counters() && self.has_resets() {
             let request = self.service.update(self.row(key), CounterUpdate { update }).options(options);

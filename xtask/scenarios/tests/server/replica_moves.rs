@@ -3,6 +3,8 @@
 use rondel_core::{
     consensus::Wish,
     node::{Builder, MovePhase, MoveStep, NodeConfig, UnsafeStopError},
+    proto::Msg,
+    store::row::{Body, Row},
     testing::{RowKind, Shape, Sim, TestCluster},
 };
 use rondel_dt::DtVnode;
@@ -263,5 +265,49 @@ fn a_surplus_replica_does_not_answer_for_an_owner_that_is_down() {
             }
         }
         assert!(refused > 0, "node 4 owns none of the keys");
+    });
+}
+
+#[test]
+fn an_increment_during_a_move_gives_the_new_owners_the_whole_counter() {
+    run(9, 1, async |it| {
+        it.start_movers(0..NODES).await;
+        let client =
+            async |node| rondel_dt::Client::new(&it.cluster.node(node).await, rondel_dt::Config::default());
+        let key = |key: u32| rondel_dt::Key::new("orders", "b", key.to_string()).unwrap();
+        let add = async |number: u32, by| {
+            let props = it.client(number % NODES).await.buckets().props(&it.bucket).unwrap();
+            let options = rondel_kv::Writes::default().of_core(&props).unwrap();
+            let asked = rondel_dt::UpdateOptions { options, ..rondel_dt::UpdateOptions::default() };
+            client(number % NODES)
+                .await
+                .update(&key(number), &rondel_dt::Change::Counter(by), asked)
+                .await
+                .unwrap();
+        };
+
+        for number in 0..KEYS {
+            add(number, 100).await;
+        }
+        it.set_type(3).await;
+
+        for number in 0..KEYS {
+            add(number, 1).await;
+        }
+
+        // If a member goes back to an earlier release, the move is abandoned, and reads ask any two of the three owners.
+        let mut sums = Vec::new();
+        for node in 0..NODES {
+            for stored in it.cluster.rows(node).await.unwrap() {
+                let RowKind::Item { row: Ok(Row { body: Body::Item(item), .. }), .. } = stored.kind else {
+                    continue;
+                };
+                let facts = Msg::<rondel_dt::Facts>::from_bytes(item).unwrap();
+                sums.push(Msg::to_owned(&facts).value(rondel_dt::Kind::Counter));
+            }
+        }
+        assert!(sums.len() >= 3 * KEYS as usize, "only {} replicas", sums.len());
+        sums.retain(|sum| *sum != Some(rondel_dt::Value::Counter(101)));
+        assert_eq!(sums, []);
     });
 }
