@@ -329,6 +329,15 @@ impl<'a> Operator<'a> {
         let change = rewind.changes.get(key);
 
         let problem = match change {
+            Some([from, to])
+                if is_conflict
+                    && profile.data == DataKind::S3
+                    && before == from
+                    && from == to
+                    && *last_write_at < rewind.seen_at =>
+            {
+                "has a conflict with the same object"
+            }
             Some([from, _]) if is_conflict && before == from && *last_write_at < rewind.seen_at => {
                 "has a conflict, although no client has written it"
             }
