@@ -15,6 +15,8 @@ use std::time::Duration;
 
 /// How long the operator waits for a join token, whose node may die meanwhile.
 const TOKEN_MAX: Duration = Duration::from_secs(30);
+/// Another command may turn a forced removal into one that waits for the dead node. The operator then forces it again.
+const FORCE_AGAIN_AFTER: Duration = Duration::from_secs(90);
 /// How often the operator plans again after another command has outdated the plan.
 const PLANS_MAX: usize = 4;
 /// A cluster keeps at least this many members, one for each replica.
@@ -61,7 +63,9 @@ pub(crate) async fn force_out(operator: &Operator<'_>, step: &Step) -> CheckResu
     let removal = json!({ "change": "leave", "node": old, "forced": true });
     if !operator.has_spare_member() || rng.chance(0.5) {
         let new = TestCluster::name_of(operator.admit().await?);
-        operator.change(json!({ "change": "replace", "old": old, "new": new, "forced": true })).await?;
+        let replacement =
+            operator.change(json!({ "change": "replace", "old": old, "new": new, "forced": true }));
+        within(operator.control, FORCE_AGAIN_AFTER, replacement).await.transpose()?;
     }
 
     // Another command may have cleared the change, or committed the new node by itself.
