@@ -15,7 +15,7 @@ use std::time::Duration;
 
 /// How long the operator waits for a join token, whose node may die meanwhile.
 const TOKEN_MAX: Duration = Duration::from_secs(30);
-/// Another command may turn a forced removal into one that waits for the dead node. The operator then forces it again.
+/// Another command may clear or replace a forced removal, so that the moves wait for the dead node. The operator then forces it again.
 const FORCE_AGAIN_AFTER: Duration = Duration::from_secs(90);
 /// How often the operator plans again after another command has outdated the plan.
 const PLANS_MAX: usize = 4;
@@ -63,9 +63,7 @@ pub(crate) async fn force_out(operator: &Operator<'_>, step: &Step) -> CheckResu
     let removal = json!({ "change": "leave", "node": old, "forced": true });
     if !operator.has_spare_member() || rng.chance(0.5) {
         let new = TestCluster::name_of(operator.admit().await?);
-        let replacement =
-            operator.change(json!({ "change": "replace", "old": old, "new": new, "forced": true }));
-        within(operator.control, FORCE_AGAIN_AFTER, replacement).await.transpose()?;
+        operator.force(json!({ "change": "replace", "old": old, "new": new, "forced": true })).await?;
     }
 
     // Another command may have cleared the change, or committed the new node by itself.
@@ -74,12 +72,13 @@ pub(crate) async fn force_out(operator: &Operator<'_>, step: &Step) -> CheckResu
         if !elements(&members["members"]).iter().any(|member| member["name"] == old) {
             return Ok(Ok(()));
         }
-        match operator.change(removal.clone()).await {
-            Ok(_) => Err(format!("{old} stays a member: {members}")),
+        match operator.force(removal.clone()).await {
+            Ok(()) => Err(format!("{old} stays a member: {members}")),
             Err(violation) => Ok(Err(violation)),
         }
     })
     .await??;
+    operator.until_nothing_moves().await?;
 
     if rng.chance(0.5) {
         operator.post("/v1/cluster/forget", json!({ "node": old })).await?;
@@ -161,6 +160,11 @@ impl Operator<'_> {
 
     async fn change(&self, wish: Value) -> CheckResult<bool> {
         Ok(self.is_accepted("/v1/cluster/stage", wish).await? && self.commit().await?)
+    }
+
+    /// Makes a change that removes a dead node, and waits only briefly for the moves.
+    async fn force(&self, wish: Value) -> CheckResult {
+        within(self.control, FORCE_AGAIN_AFTER, self.change(wish)).await.transpose().map(drop)
     }
 
     /// Commits what is staged, and waits for the moves. Clears it if it has no plan, since it would block all other changes.
