@@ -12,6 +12,9 @@ use rondel_dt::DtVnode;
 use rondel_kv::KvVnode;
 use std::collections::BTreeMap;
 
+/// The start of the violation for a corrupt row.
+pub(super) const UNREADABLE: &str = "a replica stays unreadable";
+
 /// The digests of objects and CRDTs, by service and row key.
 pub(super) type RowDigests = BTreeMap<(&'static str, Bytes), Digest>;
 
@@ -72,7 +75,7 @@ fn digest_of(stored: &StoredRow) -> CheckResult<Option<(u8, Digest)>> {
         _ => return Ok(None),
     };
 
-    let unreadable = || format!("a replica stays unreadable: {stored:?}");
+    let unreadable = || format!("{UNREADABLE}: {stored:?}");
     let row = row.as_ref().map_err(|_| unreadable())?;
     let Body::Item(item) = &row.body else { return Err(unreadable()) };
     Ok(Some((row.n_val, digest(&stored.key, item).ok_or_else(unreadable)?)))

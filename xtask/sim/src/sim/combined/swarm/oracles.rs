@@ -12,6 +12,7 @@ use super::{
     operator::{Operator, elements},
 };
 use crate::sim::combined::{
+    convergence::UNREADABLE,
     site::{CheckResult, eventually, failed, poll_until_ok},
     workloads::{KEYS, groups},
 };
@@ -119,7 +120,15 @@ impl Operator<'_> {
 
         self.judged(Oracle::Redundancy);
         let compared = self.site.compare_replicas(&self.site.wanted_replicas().await?).await;
-        compared.map_err(|problem| format!("the repair has found all replicas equal, but {problem}"))
+
+        // A repair compares hashes, and only a read finds a flipped bit. The checkpoint waits for the scrubber.
+        let has_rot = self.plan.has_action("rot") || self.plan.has_action("rot-items");
+        match compared {
+            Err(problem) if has_rot && problem.starts_with(UNREADABLE) => Ok(()),
+            compared => {
+                compared.map_err(|problem| format!("the repair has found all replicas equal, but {problem}"))
+            }
+        }
     }
 
     /// Does what `rondel repair now` does.
