@@ -22,6 +22,7 @@ use rondel_core::{
     vnode::Vnode as _,
 };
 use rondel_dt::{Change, Context, DtVnode, Facts, Fetched, Kind, UpdateOptions, Value};
+use rondel_kv::{Bucket, Reads, Writes};
 
 pub(in crate::sim::combined) const MAPS: &str = "maps";
 
@@ -43,6 +44,27 @@ impl Crdts {
         rondel_dt::Key::new("default", self.bucket, key.to_string()).expect("the names are short")
     }
 
+    fn bucket(&self) -> Bucket {
+        Bucket::new(self.bucket).expect("the name is not empty")
+    }
+
+    /// Returns the options of a read, which follow from the bucket's properties as in a listener.
+    fn reads(&self, node: &Node, quorum: Quorum) -> Result<Options, Failure> {
+        let props = node.kv.buckets().props(&self.bucket()).map_err(Failure::refused)?;
+        Ok(Reads { r: quorum.replicas(), pr: quorum.owners(), ..Reads::default() }.of_core(&props)?)
+    }
+
+    fn writes(&self, node: &Node, quorum: Quorum) -> Result<Options, Failure> {
+        let props = node.kv.buckets().props(&self.bucket()).map_err(Failure::refused)?;
+        let writes = Writes {
+            w: quorum.owners(),
+            pw: quorum.owners(),
+            node_confirms: quorum.nodes(),
+            ..Writes::default()
+        };
+        Ok(writes.of_core(&props)?)
+    }
+
     /// Takes the steps of a listener for a delete without a context.
     async fn delete_what_is_found(
         &self,
@@ -51,7 +73,9 @@ impl Crdts {
         quorum: Quorum,
     ) -> Result<Receipt, Failure> {
         let origin = RequestOrigin::current();
-        let found = node.dt.fetch(key, self.kind, options(quorum)).await.map_err(Failure::refused)?;
+        let found =
+            node.dt.fetch(key, self.kind, self.reads(node, quorum)?).await.map_err(Failure::refused)?;
+        let options = self.writes(node, quorum)?;
 
         if let Some(Fetched { context, .. }) = found {
             if context.has_fence_of(&origin) {
@@ -59,13 +83,13 @@ impl Crdts {
             }
             let asked = UpdateOptions {
                 context: Some(context),
-                options: options(quorum),
+                options: options.clone(),
                 ..UpdateOptions::default()
             };
             node.dt.delete(key, asked).await.map_err(|error| Failure::Unknown(error.to_string()))?;
         }
 
-        node.dt.fence_retry(&origin, key, options(quorum)).await?;
+        node.dt.fence_retry(&origin, key, options).await?;
         Ok(Receipt::DeletedOrAbsent)
     }
 
@@ -93,13 +117,12 @@ impl Workload for Crdts {
     }
 
     async fn read(&self, node: &Node, key: Key, quorum: Quorum) -> Result<Reading, Failure> {
-        reading(node.dt.fetch(&self.key(key), self.kind, options(quorum)).await?)
+        reading(node.dt.fetch(&self.key(key), self.kind, self.reads(node, quorum)?).await?)
     }
 
     async fn write(&self, node: &Node, update: Update, quorum: Quorum) -> Result<Receipt, Failure> {
         let key = self.key(update.key);
-        let mut options = options(quorum);
-        options.nodes = quorum.nodes().unwrap_or(options.nodes);
+        let options = self.writes(node, quorum)?;
 
         let written = match update.version {
             Some(version) => {
@@ -132,8 +155,9 @@ impl Workload for Crdts {
     }
 
     async fn list(&self, node: &Node, _: Option<u32>) -> Result<Vec<Key>, Failure> {
+        let n_val = node.kv.buckets().least_n_val(&self.bucket()).map_err(Failure::refused)?;
         let mut pages =
-            node.dt.keys(b"default", self.bucket.as_bytes(), 3, None).map_err(Failure::refused)?;
+            node.dt.keys(b"default", self.bucket.as_bytes(), n_val, None).map_err(Failure::refused)?;
         let mut names = Vec::new();
         while let Some(page) = pages.next().await {
             names.extend(page?);
@@ -161,7 +185,7 @@ impl Workload for Crdts {
 impl FeedSource for Crdts {
     fn definition(&self) -> FeedDefinition {
         let mut definition = FeedDefinition::new(DtVnode::NAME);
-        definition.prefix = rondel_kv::Bucket::new(self.bucket).expect("the name is not empty").prefix();
+        definition.prefix = self.bucket().prefix();
         definition
     }
 
@@ -202,13 +226,4 @@ fn contents(value: Value) -> Result<(Versions, i128), Failure> {
 
 fn amount(version: &Version) -> i128 {
     tally::amount(*version).into()
-}
-
-fn options(quorum: Quorum) -> Options {
-    let default = Options::default();
-    Options {
-        need: quorum.replicas().unwrap_or(default.need),
-        owners: quorum.owners().unwrap_or(default.owners),
-        ..default
-    }
 }
