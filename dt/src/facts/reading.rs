@@ -19,7 +19,8 @@ pub(crate) struct At<'a> {
 impl<'a> At<'a> {
     /// Finds the facts at and below a path, if there are any.
     pub(crate) fn find(value: &'a ArchivedFacts, place: &impl AsRef<[u8]>) -> Option<Self> {
-        let (all, place) = (value.facts.as_slice(), place.as_ref());
+        let all = value.facts.as_slice();
+        let place = place.as_ref();
         let from = &all[all.partition_point(|fact| fact.place.as_slice() < place)..];
         let facts = &from[..from.partition_point(|fact| fact.place.starts_with(place))];
         (!facts.is_empty()).then_some(Self { facts, depth: place.len(), value })

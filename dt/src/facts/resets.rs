@@ -166,7 +166,7 @@ pub(crate) fn may_have_counters(place: &[u8]) -> bool {
     matches!(Step::last(place), None | Some(Step::Field(Kind::Counter | Kind::Map, _)))
 }
 
-/// Keeps only the latest series of each counter and actor. Whoever has seen that one has removed the earlier shares.
+/// Keeps only the latest series of each counter and actor. A removal that covers it also covers the earlier shares.
 pub(super) fn without_earlier_series(resets: &VersionVector) -> VersionVector {
     let entries = Vec::from_iter(resets.iter());
     let of_subjects = entries.chunk_by(|(one, _), (other, _)| one.incarnation == other.incarnation);
