@@ -12,6 +12,7 @@ use rondel_core::{
     causal::{Entries, VersionVector},
     message, wire,
 };
+use std::collections::BTreeSet;
 
 /// Atomically applies removals and then steps to a value. Send it with `update`, so that it runs on the coordinator.
 #[message(id = 1, reply = Updated, write, released = none)]
@@ -163,6 +164,15 @@ impl Update {
     pub(crate) fn concerns_counters(&self) -> bool {
         self.steps.iter().any(|step| matches!(step.what, What::Count(_)))
             || self.removals.iter().any(|removal| may_have_counters(&removal.place))
+    }
+
+    /// Returns the removed paths that may have counters.
+    pub(crate) fn counter_removals(&self) -> BTreeSet<&[u8]> {
+        self.removals
+            .iter()
+            .map(|removal| &removal.place[..])
+            .filter(|place| may_have_counters(place))
+            .collect()
     }
 
     /// Whether it removes or replaces something, and adds no element, field or text to these facts.

@@ -3,6 +3,7 @@
 //! A removal affects exactly what its context covers, so a malformed context is refused before anything changes. The
 //! checksum detects corruption, not forgery.
 
+use crate::facts::resets::totals;
 use bytes::Bytes;
 use rondel_core::{
     causal::{Entries, VersionVector},
@@ -23,11 +24,13 @@ pub struct Context(pub(crate) VersionVector);
 pub struct BadContext;
 
 impl Context {
-    /// Encodes the context for a client.
+    /// Encodes the context for a client. The encoding omits the amounts of a map's counters if there are thousands.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
+        let shortened = totals::are_too_many(&self.0).then(|| totals::omit(&self.0));
+
         let mut bytes = vec![VERSION];
-        bytes.extend_from_slice(&self.0.encode());
+        bytes.extend_from_slice(&shortened.as_ref().unwrap_or(&self.0).encode());
         let checksum = checksum(&bytes);
         bytes.extend_from_slice(&checksum);
         bytes.into()

@@ -62,7 +62,8 @@ pub(crate) fn check_actors(held: &Facts, context: &VersionVector) -> Result<(), 
     }
     let known = seen_by(held);
     let added = context.iter().filter(|(actor, _)| known.get(*actor) == 0 && !is_totals(*actor)).count();
-    if added > 0 && known.count() + added > ACTORS_MAX {
+    let actors = known.iter().filter(|(actor, _)| !is_totals(*actor)).count();
+    if added > 0 && actors + added > ACTORS_MAX {
         return Err(format!(
             "the context would give the value more than {ACTORS_MAX} actors: pass the context from a read unchanged"
         ));

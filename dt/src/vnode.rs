@@ -8,7 +8,7 @@ use crate::{
     command::{
         CounterUpdate, List, MergeBackup, Restore, RestoreReply, Update, UpdateRefusal, Updated, What, Whole,
     },
-    facts::{self, Delta, Draft, Facts, Splice, folding, resets::take_totals},
+    facts::{self, Delta, Draft, Facts, Splice, folding, resets::totals},
     kinds::{assign, count, observe},
     limits,
 };
@@ -173,8 +173,7 @@ fn coordinate(
     };
     if let Some(seen) = &update.seen {
         limits::check_actors(&Splice::new(&held, Vec::new()).selection(), seen).map_err(Refusal::Because)?;
-        let places: BTreeSet<_> = update.removals.iter().map(|removal| &removal.place).collect();
-        if places.into_iter().any(|place| held.has_fold_after(seen, place)) {
+        if update.counter_removals().into_iter().any(|place| held.splits_sum(seen, place)) {
             return Err(Refusal::Because(CONTEXT_TOO_OLD.into()));
         }
     }
@@ -227,7 +226,7 @@ fn changed_part(
     mut later_than: impl FnMut(Hlc) -> Hlc,
 ) -> Result<(Facts, bool), UpdateRefusal> {
     let Update { mut seen, removals, steps, precision, return_value, bytes_max } = update;
-    let seen_totals = seen.as_mut().map(take_totals).unwrap_or_default();
+    let seen_totals = seen.as_mut().map(totals::take).unwrap_or_default();
     let is_blind = seen.is_none();
     let bytes_before = held.bytes() + other_bytes;
     let known = seen.as_ref().map_or(0, |seen| seen.get(dot.actor));

@@ -14,7 +14,7 @@ pub use list::{ListError, Names};
 use crate::{
     command::{CounterUpdate, Update, Updated},
     context::Context,
-    facts::{ArchivedFacts, At, FactPlace, resets::take_totals},
+    facts::{ArchivedFacts, At, FactPlace, Facts, resets::totals},
     key::Key,
     kinds::{Change, Kind, PRECISION_DEFAULT, Value},
     limits,
@@ -85,10 +85,29 @@ pub struct Fetched {
 }
 
 impl Fetched {
-    /// Returns the value of this type that a stored item holds, as a fetch shows it.
+    /// Returns the value of this type that a stored item holds. For a context that can remove counters, use
+    /// [`Fetched::from_facts_in`].
     #[must_use]
     pub fn from_facts(facts: &rondel_core::proto::Msg<crate::Facts>, kind: Kind) -> Option<Self> {
         Self::of(facts, kind)
+    }
+
+    /// Returns the value and the context that a fetch of this item would return in `cluster`.
+    ///
+    /// # Panics
+    /// As [`Client::new`].
+    #[must_use]
+    pub fn from_facts_in(cluster: &Cluster, facts: &Msg<Facts>, kind: Kind) -> Option<Self> {
+        Self::with_totals(&cluster.service(), facts, kind)
+    }
+
+    /// Returns a value, with a context that tells a removal how much each counter had.
+    fn with_totals(service: &Service<DtVnode>, facts: &ArchivedFacts, kind: Kind) -> Option<Self> {
+        let mut fetched = Self::of(facts, kind)?;
+        if matches!(kind, Kind::Counter | Kind::Map) && has_resets(service) {
+            facts.add_totals(&mut fetched.context.0);
+        }
+        Some(fetched)
     }
 
     fn of(facts: &ArchivedFacts, kind: Kind) -> Option<Self> {
@@ -121,20 +140,6 @@ impl Client {
         Self { service: cluster.service(), cluster: cluster.clone(), buckets, config, budget }
     }
 
-    /// Whether all members count the resets of counters.
-    fn has_resets(&self) -> bool {
-        self.service.member_without::<CounterUpdate>().is_none()
-    }
-
-    /// Returns a value, with a context that tells a removal how much each counter had.
-    fn fetched(&self, facts: &ArchivedFacts, kind: Kind) -> Option<Fetched> {
-        let mut fetched = Fetched::of(facts, kind)?;
-        if matches!(kind, Kind::Counter | Kind::Map) && self.has_resets() {
-            facts.add_totals(&mut fetched.context.0);
-        }
-        Some(fetched)
-    }
-
     fn is_moving(&self, key: &Key) -> bool {
         self.buckets.props_of_row(key.unplaced_row()).is_some_and(|props| props.is_moving())
     }
@@ -163,7 +168,7 @@ impl Client {
         options: Options,
     ) -> Result<Option<Fetched>, RequestError> {
         let found = self.service.read(self.row(key)).options(options).await?;
-        Ok(found.item.and_then(|facts| self.fetched(&facts, kind)))
+        Ok(found.item.and_then(|facts| Fetched::with_totals(&self.service, &facts, kind)))
     }
 
     /// Updates a value, creating it if necessary. Returns the new value if `return_value` is set.
@@ -255,28 +260,55 @@ impl Client {
             ..update
         };
         let until = self.cluster.env().now() + asked.options.deadline;
-        let options = Options { retry_elsewhere: update.may_be_done_twice(), ..asked.options.clone() };
+        let mut options = Options { retry_elsewhere: update.may_be_done_twice(), ..asked.options.clone() };
+        if update.seen.as_ref().is_some_and(totals::are_omitted) && has_resets(&self.service) {
+            Box::pin(self.recover_totals(key, &mut update, &options)).await?;
+            options.deadline = until.saturating_duration_since(self.cluster.env().now());
+        }
+
         // A new owner may lack the value. It would replicate only the change, and a read of two such replicas would return that.
         let by_first_owner = self.is_moving(key);
 
-        let reply = if update.concerns_counters() && self.has_resets() {
+        let reply = if update.concerns_counters() && has_resets(&self.service) {
             let request = self.service.update(self.row(key), CounterUpdate { update }).options(options);
             if by_first_owner { request.by_first_owner() } else { request }.await
         } else {
             // An earlier release would store the totals with every removal.
-            _ = update.seen.as_mut().map(take_totals);
+            _ = update.seen.as_mut().map(totals::take);
             let request = self.service.update(self.row(key), update).options(options);
             if by_first_owner { request.by_first_owner() } else { request }.await
         };
         match reply {
             Ok(Updated::Done) => Ok(None),
-            Ok(Updated::Facts(facts)) => Ok(self.fetched(&Msg::new(&facts), kind)),
+            Ok(Updated::Facts(facts)) => Ok(Fetched::with_totals(&self.service, &Msg::new(&facts), kind)),
             Ok(Updated::Refused(refusal)) => Err(UpdateError::refused(refusal, value_bytes_max)),
             // An earlier attempt succeeded and reached its quorum. Only the reply was lost.
             Err(RequestError::Repeated) if !asked.return_value => Ok(None),
             Err(RequestError::Repeated) => self.read_back(key, kind, until, asked.options).await,
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Reads the totals that an update's context has omitted, if it may remove a counter.
+    async fn recover_totals(
+        &self,
+        key: &Key,
+        update: &mut Update,
+        write: &Options,
+    ) -> Result<(), UpdateError> {
+        let places = update.counter_removals();
+        let Some(mut context) = update.seen.clone().filter(|_| !places.is_empty()) else { return Ok(()) };
+
+        let options =
+            Options { n: write.n, strict: write.strict, deadline: write.deadline, ..Options::default() };
+        let found = self.service.read(self.row(key)).options(options).await?;
+        let facts = found.item.unwrap_or_else(|| Msg::new(&Facts::default()));
+
+        facts
+            .recover_totals(&mut context, places)
+            .map_err(|error| RequestError::Refused(error.to_string()))?;
+        update.seen = Some(context);
+        Ok(())
     }
 
     /// Reads the value after an update whose reply was lost. The update succeeded even if this read fails.
@@ -291,4 +323,9 @@ impl Client {
         let options = Options { n: options.n, strict: options.strict, deadline, ..Options::default() };
         self.fetch(key, kind, options).await.map_err(|_| RequestError::Repeated.into())
     }
+}
+
+/// Whether all members count the resets of counters.
+fn has_resets(service: &Service<DtVnode>) -> bool {
+    service.member_without::<CounterUpdate>().is_none()
 }

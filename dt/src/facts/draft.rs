@@ -4,9 +4,10 @@
 use super::{
     ENTRY_BYTES, Fact, Facts, Holds, Removed, beyond,
     folding::FoldPlan,
+    history::covering,
     resets::{self, CounterRemoval, RESETS_PLACE},
 };
-use rondel_core::causal::{Dot, Entries, VersionVector};
+use rondel_core::causal::{Actor, Dot, Entries, VersionVector};
 use std::{collections::BTreeMap, ops::Range};
 
 /// A value's facts with the pending changes of one update.
@@ -20,8 +21,8 @@ pub(crate) struct Draft {
     ahead: VersionVector,
     /// The totals in the context, if the update keeps resets and markers.
     seen_totals: Option<VersionVector>,
-    /// The value's resets, with those of the update.
-    resets: VersionVector,
+    /// The resets that the update adds.
+    resets: Vec<(Actor, u64)>,
     plans: Vec<FoldPlan>,
     /// For each fact, whether the update removes it.
     gone: Vec<bool>,
@@ -38,14 +39,13 @@ impl Draft {
         };
         let ahead = seen.iter().flat_map(VersionVector::iter).filter(is_ahead).collect();
         let gone = vec![false; facts.facts.len()];
-        let resets = VersionVector::new();
+        let resets = Vec::new();
         Self { facts, dot, seen, ahead, seen_totals: None, resets, plans, gone, stated: BTreeMap::new() }
     }
 
     /// Lets the update keep [`resets`], given the totals in its context.
     pub(crate) fn keep_resets(&mut self, seen_totals: VersionVector) {
         self.seen_totals = Some(seen_totals);
-        self.resets = self.facts.resets();
     }
 
     /// Whether this replica has a fact at or below a path.
@@ -67,18 +67,34 @@ impl Draft {
 
         self.reset_counters(place);
 
-        // Another replica may be folding the removed shares right now.
-        let mut seen = self.ahead.clone();
+        self.remove_planned_sums(place);
+        if !self.ahead.is_empty() {
+            self.facts.removed.push(Removed { place: place.to_vec(), seen: self.ahead.clone() });
+        }
+    }
+
+    /// Removes the sum of each counter whose sealed shares are all gone, since another replica may be folding them right now.
+    fn remove_planned_sums(&mut self, place: &[u8]) {
+        let facts = &self.facts.facts;
+        let mut removals = Vec::new();
         for plan in &self.plans {
-            let is_sealed = |fact: &Fact| fact.totals().is_some() && plan.sealed.covers(fact.dot);
-            let mut sealed = self.below(place).filter(|at| is_sealed(&self.facts.facts[*at])).peekable();
-            if sealed.peek().is_some() && sealed.all(|at| self.gone[at]) {
-                seen.add(plan.dot);
+            let is_sealed = |at: &usize| facts[*at].totals().is_some() && plan.sealed.covers(facts[*at].dot);
+            let sealed = Vec::from_iter(self.below(place).filter(is_sealed));
+            let is_gone = |shares: &[usize]| !shares.is_empty() && shares.iter().all(|at| self.gone[*at]);
+            let removal = |place: &[u8]| Removed {
+                place: place.to_vec(),
+                seen: [(plan.dot.actor, plan.dot.counter)].into_iter().collect(),
+            };
+
+            if is_gone(&sealed) {
+                removals.push(removal(place));
+            } else {
+                let counters = sealed.chunk_by(|one, other| facts[*one].place == facts[*other].place);
+                let gone = counters.filter(|shares| is_gone(shares));
+                removals.extend(gone.map(|shares| removal(&facts[shares[0]].place)));
             }
         }
-        if !seen.is_empty() {
-            self.facts.removed.push(Removed { place: place.to_vec(), seen });
-        }
+        self.facts.removed.append(&mut removals);
     }
 
     /// Records the amounts that a removal has seen, since another replica may continue the removed shares.
@@ -95,8 +111,8 @@ impl Draft {
             context: self.seen.as_ref().map(|dots| (dots, totals)),
             coordinator: self.dot.actor,
         };
-        let added = removal.resets(&self.resets);
-        self.resets.merge(&added);
+        let added = removal.resets();
+        self.resets.extend(added);
     }
 
     /// Removes the local facts at a path, but none below it.
@@ -162,7 +178,7 @@ impl Draft {
         let Self { facts: Facts { mut vector, mut facts, mut removed }, dot, gone, stated, resets, .. } =
             self;
         if !resets.is_empty() {
-            removed.push(Removed { place: RESETS_PLACE.to_vec(), seen: resets });
+            removed.push(Removed { place: RESETS_PLACE.to_vec(), seen: covering(resets.into_iter()) });
         }
 
         let mut gone = gone.into_iter();

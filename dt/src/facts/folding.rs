@@ -16,7 +16,7 @@ use super::{
     ArchivedFact, ArchivedFacts, ArchivedHolds, Fact, Facts, Holds, Removed, beyond,
     history::{covering, is_long},
     put_dot, put_place, put_vector,
-    resets::{is_totals, shares, split_marker},
+    resets::{Share, is_totals, shares, split_marker},
 };
 use rondel_core::{
     causal::{Actor, Dot, Entries, Incarnation, VersionVector},
@@ -113,10 +113,24 @@ impl ArchivedFacts {
         context
     }
 
-    /// Whether a counter at or below `place` has a sum that was planned after `context` was read.
-    pub(crate) fn has_fold_after(&self, context: &VersionVector, place: &[u8]) -> bool {
-        let mut dots = self.facts[self.indexes_of(place, true)].iter().map(ArchivedFact::dot);
-        dots.any(|dot| is_fold(dot.actor) && !context.covers(dot))
+    /// Whether the removal of `place` could have to split a sum that was planned after `context` was read.
+    pub(crate) fn splits_sum(&self, context: &VersionVector, place: &[u8]) -> bool {
+        let facts = &self.facts[self.indexes_of(place, true)];
+        if facts.iter().map(ArchivedFact::dot).any(|dot| is_fold(dot.actor) && !context.covers(dot)) {
+            return true;
+        }
+
+        // Another owner may have applied the plan already.
+        let is_split = |counter: &[Share<'_>]| {
+            counter.len() > 1
+                && counter.iter().any(|share| share.is_begun_in(context))
+                && !counter.iter().all(|share| context.covers(share.dot))
+        };
+        self.plans().filter(|plan| !context.covers(plan.dot)).any(|plan| {
+            let mut sealed = shares(facts);
+            sealed.retain(|share| plan.sealed.covers(share.dot));
+            sealed.chunk_by(|one, other| one.place == other.place).any(is_split)
+        })
     }
 
     /// Whether a deferred removal waits for an update. Folds and resets are stored as such removals too.
@@ -176,7 +190,7 @@ pub(crate) fn is_folded_since(current: &ArchivedFacts, old: &ArchivedFacts) -> b
         && old.shares().any(|share| !current.vector.covers(share.dot()))
 }
 
-fn dots_to_seal(value: &ArchivedFacts) -> Vec<Dot> {
+pub(super) fn dots_to_seal(value: &ArchivedFacts) -> Vec<Dot> {
     let latest = covering(value.shares().map(ArchivedFact::dot).map(|dot| (dot.actor, dot.counter)));
     latest
         .iter()

@@ -32,6 +32,7 @@ pub(crate) fn history(facts: &ArchivedFacts) -> Vec<Dot> {
 /// Whether a value has enough actors to be pruned, or a planned fold.
 pub(crate) fn is_long(facts: &ArchivedFacts) -> bool {
     facts.vector.count() > ACTORS_MAX
+        || facts.archived_resets().is_some_and(|resets| resets.count() > ACTORS_MAX)
         || (!facts.removed.is_empty() && seen(facts).count() > ACTORS_MAX)
         || facts.plans().next().is_some()
 }

@@ -14,6 +14,7 @@
 
 #[cfg(test)]
 mod model;
+pub(crate) mod totals;
 
 use super::{ArchivedFact, ArchivedFacts, ArchivedHolds, Fact, Facts, Holds, Step, put_dot, put_place};
 use crate::kinds::Kind;
@@ -29,12 +30,8 @@ pub(super) const RESETS_PLACE: &[u8] = &[RESET_TAG];
 
 /// An entry of totals has the name of its series in the low bits of its birth, and only this bit above them.
 const TOTALS_BIRTH: u64 = 1 << 61;
-/// The birth of an entry by which a context says that a share lies in a nested map. No series has the name 0.
-const NESTING_BIRTH: u64 = TOTALS_BIRTH;
-/// The most totals in a context, which travels in a header.
-const CONTEXT_TOTALS_MAX: usize = 96;
-/// A value with this many resets gets none for further counters, until pruning has removed the unused ones.
-const RESETS_MAX: usize = 1_024;
+/// Entries from this birth on occur only in contexts. No series has so high a name.
+const NESTING_BIRTH: u64 = TOTALS_BIRTH | (1 << 60);
 
 /// The increments and the decrements of a share.
 pub(super) type Totals = [u64; 2];
@@ -87,24 +84,17 @@ impl Share<'_> {
     /// Returns the entries that stand for the share's totals.
     fn entries(&self) -> impl Iterator<Item = Dot> + use<> {
         // The sums of folds and restores are never continued in a series.
-        let is_continued = (1..TOTALS_BIRTH).contains(&self.dot.actor.birth) && self.series < TOTALS_BIRTH;
+        let is_continued =
+            (1..TOTALS_BIRTH).contains(&self.dot.actor.birth) && self.series < NESTING_BIRTH - TOTALS_BIRTH;
         let entries = self.entry_actors().into_iter().zip(self.totals);
         entries
             .filter(move |(_, total)| is_continued && *total > 0)
             .map(|(actor, counter)| Dot { actor, counter })
     }
 
-    /// Returns an entry for each nested map that has the share. The totals' hash does not show the counter's path.
-    fn nestings(&self) -> Vec<Dot> {
-        let [Actor { incarnation, .. }, _] = self.entry_actors();
-        let mut nestings = Vec::new();
-        let mut depth = 0;
-        while let Some((step, bytes)) = Step::first(&self.place[depth..]) {
-            let is_nested_map = depth > 0 && matches!(step, Step::Field(Kind::Map, _));
-            depth += bytes;
-            nestings.extend(is_nested_map.then(|| nesting(&self.place[..depth], incarnation)));
-        }
-        nestings
+    /// Whether a context has seen this share or an earlier one of its series.
+    pub(super) fn is_begun_in(&self, context: &VersionVector) -> bool {
+        context.covers(Dot { counter: self.series, ..self.dot })
     }
 
     fn entry_actors(&self) -> [Actor; 2] {
@@ -152,15 +142,6 @@ pub(crate) fn is_totals(actor: Actor) -> bool {
     actor.birth / TOTALS_BIRTH == 1
 }
 
-/// Removes the totals from a context, and returns them.
-pub(crate) fn take_totals(context: &mut VersionVector) -> VersionVector {
-    let totals: VersionVector = context.iter().filter(|(actor, _)| is_totals(*actor)).collect();
-    if !totals.is_empty() {
-        *context = context.iter().filter(|(actor, _)| !is_totals(*actor)).collect();
-    }
-    totals
-}
-
 /// Whether a path can have counters at or below it.
 pub(crate) fn may_have_counters(place: &[u8]) -> bool {
     matches!(Step::last(place), None | Some(Step::Field(Kind::Counter | Kind::Map, _)))
@@ -184,48 +165,36 @@ pub(super) struct CounterRemoval<'a> {
 }
 
 impl CounterRemoval<'_> {
-    /// Returns the resets that the removal adds to those that a value has.
-    pub(super) fn resets(&self, held: &VersionVector) -> VersionVector {
+    /// Returns the resets that the removal leaves, in any order.
+    pub(super) fn resets(&self) -> Vec<(Actor, u64)> {
         let covered = || self.shares.iter().filter(|(_, is_covered)| *is_covered).map(|(share, _)| share);
         let mut resets = self.totals_in_context();
-        covered().flat_map(Share::entries).for_each(|entry| resets.add(entry));
+        resets.extend(covered().flat_map(Share::entries).map(|entry| (entry.actor, entry.counter)));
 
         // The coordinator starts from zero after its own removal.
         let own = covered().filter(|share| share.dot.actor == self.coordinator);
         let ended = BTreeSet::from_iter(own.flat_map(Share::entry_actors));
-        let known = BTreeSet::from_iter(held.iter().map(|(actor, _)| actor.incarnation));
-
-        let mut room = RESETS_MAX.saturating_sub(held.count());
-        let mut needed = VersionVector::new();
-        for (actor, counter) in resets.iter().filter(|(actor, _)| !ended.contains(actor)) {
-            let is_new = !known.contains(&actor.incarnation);
-            if !is_new || room > 0 {
-                room -= usize::from(is_new);
-                needed.add(Dot { actor, counter });
-            }
-        }
-        needed
+        resets.retain(|(actor, _)| !ended.contains(actor));
+        resets
     }
 
     /// Returns the context's totals for the removed counters. This replica may have earlier or later shares, or none.
-    fn totals_in_context(&self) -> VersionVector {
+    fn totals_in_context(&self) -> Vec<(Actor, u64)> {
         let Some((dots, totals)) = self.context.filter(|(_, totals)| !totals.is_empty()) else {
-            return VersionVector::new();
+            return Vec::new();
         };
+        if self.place.is_empty() {
+            return totals.iter().filter(|(actor, _)| actor.birth < NESTING_BIRTH).collect();
+        }
 
         let counters =
             BTreeSet::from_iter(self.shares.iter().map(|(share, _)| share.place).chain([self.place]));
         let pairs =
             counters.into_iter().flat_map(|counter| dots.iter().map(move |(actor, _)| (counter, actor)));
-        let known = BTreeSet::from_iter(pairs.flat_map(|(counter, actor)| subjects(counter, actor)));
+        let known = pairs.flat_map(|(counter, actor)| subjects(counter, actor));
 
-        let is_removed = |subject: Incarnation| {
-            self.place.is_empty() || known.contains(&subject) || totals.covers(nesting(self.place, subject))
-        };
-        totals
-            .iter()
-            .filter(|(actor, _)| actor.birth != NESTING_BIRTH && is_removed(actor.incarnation))
-            .collect()
+        let removed = known.chain(totals::subjects_within(totals, self.place));
+        removed.flat_map(|subject| totals::entries_of(totals, subject)).collect()
     }
 }
 
@@ -235,24 +204,6 @@ impl ArchivedFacts {
         let mut last =
             self.removed.iter().rev().take_while(|removed| removed.place.as_slice() >= RESETS_PLACE);
         last.find(|removed| removed.place.as_slice() == RESETS_PLACE).map(|removed| &removed.seen)
-    }
-
-    /// Adds the totals of all counters to a context, unless they are too many.
-    pub(crate) fn add_totals(&self, context: &mut VersionVector) {
-        if self.facts.iter().filter_map(ShareSource::counted).nth(CONTEXT_TOTALS_MAX).is_some() {
-            return;
-        }
-        let shares = shares(&self.facts);
-        let totals = Vec::from_iter(shares.iter().flat_map(|share| share.entries().chain(share.nestings())));
-        let Some(room) = CONTEXT_TOTALS_MAX.checked_sub(totals.len()) else { return };
-        totals.into_iter().for_each(|entry| context.add(entry));
-
-        // The context also covers the shares of earlier removals, which its coordinator may have missed. Those of a
-        // deferred removal are not among them.
-        if let Some(resets) = self.archived_resets().filter(|it| it.count() <= room && !self.awaits_updates())
-        {
-            context.merge(resets);
-        }
     }
 
     /// Returns the actors of the resets that can apply to a present share.
@@ -265,7 +216,7 @@ impl ArchivedFacts {
 }
 
 impl Facts {
-    pub(super) fn resets(&self) -> VersionVector {
+    fn resets(&self) -> VersionVector {
         let found = self.removed.iter().find(|removed| removed.place == RESETS_PLACE);
         found.map(|removed| removed.seen.clone()).unwrap_or_default()
     }
@@ -283,12 +234,6 @@ impl Facts {
         }
         facts
     }
-}
-
-/// Returns the entry that places a subject, and the other one of its share, in a nested map.
-fn nesting(map: &[u8], subject: Incarnation) -> Dot {
-    let hash = Digest::of(&[map, &(subject.0 | 1).to_le_bytes()]).0;
-    Dot { actor: Actor { incarnation: Incarnation(hash), birth: NESTING_BIRTH }, counter: 1 }
 }
 
 /// Returns the numbers that stand for an actor's increments and decrements of a counter.

@@ -4,6 +4,7 @@
 use super::*;
 use crate::{
     command::Update,
+    context::Context,
     facts::{folding, forget, history, merge},
     kinds::{Change, Field, MapChange, Value},
     vnode::{CounterRemovals, changed_in_place},
@@ -16,8 +17,8 @@ const REPLICAS: usize = 3;
 const COUNTERS: [&str; 3] = ["a", "mb", "mnc"];
 /// The paths that are removed. The empty one stands for the whole value.
 const REMOVED: [&str; 6] = ["", "a", "m", "mb", "mn", "mnc"];
-const SEEDS: u64 = 300;
-const STEPS: usize = 60;
+const SEEDS: u64 = 1_000;
+const STEPS: usize = 80;
 
 /// An increment's number, counter and amount.
 type Increment = (usize, &'static str, i64);
@@ -26,6 +27,8 @@ type Increment = (usize, &'static str, i64);
 enum Rule {
     Resets,
     TotalsInContext,
+    RecoverTotals,
+    KeepSumsWhole,
 }
 
 #[derive(Clone)]
@@ -37,11 +40,36 @@ struct Replica {
 }
 
 /// What a client has read.
+#[derive(Clone)]
 struct Reading {
     context: VersionVector,
     received: BTreeSet<Increment>,
     /// The context lacks the resets of earlier removals, so their amounts stay until those removals arrive themselves.
     lacks_resets: bool,
+}
+
+impl Reading {
+    fn removal(&self, path: &'static str) -> Update {
+        let context = Some(self.context.clone());
+        let kind = if COUNTERS.contains(&path) { Kind::Counter } else { Kind::Map };
+        match path {
+            "" => Update::delete(context),
+            _ => Update::of(&at_path(path, |name| MapChange::new().remove(name, kind)), context),
+        }
+    }
+
+    /// Returns the reading after its context has been to a client and back.
+    fn encoded(self) -> Self {
+        let bytes = Context(self.context).to_bytes();
+        Self { context: Context::from_bytes(&bytes).unwrap().0, ..self }
+    }
+
+    /// Returns the reading with the totals that `quorum` knows for a removal, unless it refuses.
+    fn recovered(&self, path: &'static str, quorum: &Replica) -> Option<Self> {
+        let mut context = self.context.clone();
+        quorum.facts.recover_totals(&mut context, self.removal(path).counter_removals()).ok()?;
+        Some(Self { context, lacks_resets: !quorum.removed.is_empty(), ..self.clone() })
+    }
 }
 
 impl Replica {
@@ -75,14 +103,36 @@ impl Replica {
     }
 
     fn remove(&mut self, path: &'static str, read: &Reading, removals: CounterRemovals) {
-        let context = Some(read.context.clone());
-        let kind = if COUNTERS.contains(&path) { Kind::Counter } else { Kind::Map };
-        let update = match path {
-            "" => Update::delete(context),
-            _ => Update::of(&at_path(path, |name| MapChange::new().remove(name, kind)), context),
-        };
-        self.update(update, removals);
+        self.update(read.removal(path), removals);
         self.removed.extend(read.received.iter().filter(|(_, counter, _)| counter.starts_with(path)));
+    }
+
+    fn refuses(&self, removal: &Update) -> bool {
+        let context = removal.seen.as_ref().unwrap();
+        removal.counter_removals().into_iter().any(|place| self.facts.splits_sum(context, place))
+    }
+
+    /// Applies a change of the map, without recording its increments.
+    fn change(&mut self, change: MapChange, context: Option<VersionVector>) {
+        self.update(Update::of(&Change::Map(change), context), CounterRemovals::Amounts);
+    }
+
+    fn counters(&self) -> BTreeMap<String, i128> {
+        Msg::to_owned(&self.facts).value(Kind::Map).map(|value| sums("", value)).unwrap_or_default()
+    }
+
+    /// Returns what the members confirm for the next step of a fold, however few the shares are.
+    fn fold_agreement(&self) -> Vec<Dot> {
+        match self.facts.plans().next() {
+            Some(_) => folding::plan_tokens(&self.facts).chain(folding::proposals(&self.facts)).collect(),
+            None => folding::dots_to_seal(&self.facts),
+        }
+    }
+
+    fn advance_fold(&mut self, agreed: &[Dot]) {
+        if let Some(advanced) = folding::advance(&self.facts, agreed) {
+            self.facts = Msg::new(&advanced);
+        }
     }
 
     fn merge(&mut self, other: &Self) {
@@ -100,8 +150,7 @@ impl Replica {
         for (_, path, amount) in self.received.difference(&self.removed) {
             *expected.entry((*path).to_owned()).or_insert(0) += i128::from(*amount);
         }
-        let found = Msg::to_owned(&self.facts).value(Kind::Map);
-        found.map(|value| sums("", value)).unwrap_or_default() == expected
+        self.counters() == expected
     }
 
     /// Takes the steps on which all members have agreed.
@@ -137,6 +186,17 @@ fn sums(path: &str, value: Value) -> BTreeMap<String, i128> {
     }
 }
 
+fn merge_all(replicas: &[Replica]) -> Replica {
+    let mut merged = replicas[0].clone();
+    replicas.iter().for_each(|replica| merged.merge(replica));
+    merged
+}
+
+/// Returns the change that adds `by` to the counters with the names from 0 to below `counters`.
+fn count_all(counters: usize, by: i64) -> MapChange {
+    (0..counters).fold(MapChange::new(), |change, field| change.count(field.to_string(), by))
+}
+
 /// Returns whether every replica has been exact after every step.
 fn is_exact_throughout(seed: u64, without: Option<Rule>) -> bool {
     let removals =
@@ -145,7 +205,10 @@ fn is_exact_throughout(seed: u64, without: Option<Rule>) -> bool {
     let mut replicas = Vec::from_iter((0..REPLICAS as u64).map(Replica::new));
     let mut readings = vec![replicas[0].read(true)];
     let mut may_lag = false;
+    let mut agreed = Vec::new();
     let restart_chance = [0.0, 0.05, 0.9][rng.index(3)];
+    let omission_chance = [0.0, 0.5][rng.index(2)];
+    let actions = [10, 14][rng.index(2)];
 
     for step in 0..STEPS {
         let other = replicas[rng.index(REPLICAS)].clone();
@@ -155,23 +218,49 @@ fn is_exact_throughout(seed: u64, without: Option<Rule>) -> bool {
             replica.actor.incarnation = Incarnation(rng.u64());
         }
 
-        match rng.below(10) {
+        match rng.below(actions) {
             0..4 => replica.count((step, counter, [1, 10, 100, -3][rng.index(4)]), removals),
-            4 | 5 => readings.push(replica.read(without != Some(Rule::TotalsInContext))),
-            6 => {
-                let read = &readings[rng.index(readings.len())];
-                may_lag |= read.lacks_resets;
-                replica.remove(REMOVED[rng.index(REMOVED.len())], read, removals);
+            4 | 5 => {
+                let mut read = replica.read(without != Some(Rule::TotalsInContext));
+                if rng.chance(omission_chance) {
+                    read.context = totals::omit(&read.context);
+                }
+                readings.push(read);
             }
-            _ => replica.merge(&other),
+            6 => {
+                let path = REMOVED[rng.index(REMOVED.len())];
+                let mut read = readings[rng.index(readings.len())].clone();
+                if totals::are_omitted(&read.context) && without != Some(Rule::RecoverTotals) {
+                    let Some(recovered) = read.recovered(path, &other) else { continue };
+                    read = recovered;
+                }
+
+                let has_folded = replica.facts.plans().next().is_none();
+                if replica.refuses(&read.removal(path))
+                    && (has_folded || without != Some(Rule::KeepSumsWhole))
+                {
+                    continue;
+                }
+                may_lag |= read.lacks_resets;
+                replica.remove(path, &read, removals);
+            }
+            7..10 => replica.merge(&other),
+            10..13 => replica.advance_fold(&agreed),
+            // The members agree on a step of a fold. No grace period protects the contexts that clients hold.
+            _ => {
+                let merged = merge_all(&replicas);
+                replicas.iter_mut().for_each(|replica| replica.merge(&merged));
+                agreed = merged.fold_agreement();
+                may_lag = false;
+                continue;
+            }
         }
         if !may_lag && !replica.is_exact() {
             return false;
         }
     }
 
-    let mut merged = replicas[0].clone();
-    replicas.iter().for_each(|replica| merged.merge(replica));
+    let mut merged = merge_all(&replicas);
     let was_exact = merged.is_exact();
     merged.fold_and_prune();
     was_exact && merged.is_exact()
@@ -182,7 +271,7 @@ fn a_removal_takes_away_exactly_what_it_has_seen() {
     for seed in 0..SEEDS {
         assert!(is_exact_throughout(seed, None), "seed {seed}");
     }
-    for rule in [Rule::Resets, Rule::TotalsInContext] {
+    for rule in [Rule::Resets, Rule::TotalsInContext, Rule::RecoverTotals, Rule::KeepSumsWhole] {
         assert!((0..SEEDS).any(|seed| !is_exact_throughout(seed, Some(rule))), "{rule:?} is not needed");
     }
 }
@@ -204,18 +293,84 @@ fn a_fold_sums_only_what_remains() {
 }
 
 #[test]
-fn resets_stay_few_however_often_counters_are_removed() {
-    let [mut counting, mut removing] = [1, 2].map(Replica::new);
-    let mut count_and_remove = |field: String| {
-        let update = Update::of(&Change::Map(MapChange::new().count(field, 1)), None);
-        counting.update(update, CounterRemovals::Amounts);
-        removing.remove("", &counting.read(true), CounterRemovals::Amounts);
-        counting.merge(&removing);
-        counting.facts.archived_resets().map_or(0, Entries::count)
+fn a_removal_during_a_fold_is_refused_only_if_it_splits_a_sum() {
+    let mut planning = Replica::new(1);
+    let mut count_twice = |counter, number| {
+        for number in [number, number + 1] {
+            planning.actor.birth += 1;
+            planning.count((number, counter, 10), CounterRemovals::Amounts);
+        }
+        planning.read(true)
     };
+    count_twice("a", 0);
+    let read = count_twice("mb", 2);
+    count_twice("a", 4);
+    count_twice("mnc", 6);
 
-    assert_eq!((0..100).map(|_| count_and_remove("a".into())).last(), Some(1));
-    assert_eq!((0..RESETS_MAX + 9).map(|field| count_and_remove(field.to_string())).last(), Some(RESETS_MAX));
+    planning.advance_fold(&planning.fold_agreement());
+    let mut folded = planning.clone();
+    folded.advance_fold(&planning.fold_agreement());
+    assert!(planning.refuses(&read.removal("a")));
+    assert!(!planning.refuses(&planning.read(true).removal("a")));
+
+    // The context has seen all of one counter in this map, and nothing of the other.
+    assert!(!planning.refuses(&read.removal("m")));
+    planning.remove("m", &read, CounterRemovals::Amounts);
+    planning.merge(&folded);
+    assert_eq!(planning.counters(), [("a".into(), 40), ("mnc".into(), 20)].into());
+}
+
+#[test]
+fn an_encoded_context_has_the_totals_of_thousands_of_counters() {
+    let [mut counting, mut removing] = [1, 2].map(Replica::new);
+    counting.change(count_all(totals::ENCODED_TOTALS_MAX, 100), None);
+    let read = counting.read(true).encoded();
+
+    counting.change(count_all(totals::ENCODED_TOTALS_MAX, 1), None);
+    removing.remove("", &read, CounterRemovals::Amounts);
+    counting.merge(&removing);
+    assert_eq!(Vec::from_iter(counting.counters().into_values()), [1; totals::ENCODED_TOTALS_MAX]);
+}
+
+#[test]
+fn omitted_totals_are_recovered_unless_the_removed_counter_has_changed() {
+    let [mut counting, mut removing] = [1, 2].map(Replica::new);
+    counting.change(count_all(totals::ENCODED_TOTALS_MAX, 100).count("a", 100), None);
+    let read = counting.read(true).encoded();
+    assert_eq!(read.context.count(), 2);
+
+    counting.change(count_all(9, 1), None);
+    removing.remove("a", &read.recovered("a", &counting).unwrap(), CounterRemovals::Amounts);
+    counting.count((0, "a", 1), CounterRemovals::Amounts);
+    assert!(read.recovered("a", &counting).is_none());
+
+    counting.merge(&removing);
+    assert_eq!(counting.counters()["a"], 1);
+}
+
+#[test]
+fn each_of_many_removed_counters_has_one_reset_until_it_is_pruned() {
+    const FIELDS: usize = 5_000;
+    let [mut counting, mut removing] = [1, 2].map(Replica::new);
+    let removal =
+        (0..FIELDS).fold(MapChange::new(), |change, field| change.remove(field.to_string(), Kind::Counter));
+
+    for _ in 0..3 {
+        counting.change(count_all(FIELDS, 100), None);
+        removing.change(removal.clone(), Some(counting.read(true).context));
+        counting.change(count_all(FIELDS, 1), None);
+        counting.merge(&removing);
+        assert_eq!(Vec::from_iter(counting.counters().into_values()), [1; FIELDS]);
+
+        removing.change(removal.clone(), Some(counting.read(true).context));
+        counting.merge(&removing);
+        assert_eq!(counting.facts.archived_resets().map(Entries::count), Some(FIELDS));
+    }
+
+    let restarted = [(Replica::new(3).actor, 1)].into_iter().collect();
+    assert_eq!(crate::limits::check_actors(&Msg::to_owned(&counting.facts), &restarted), Ok(()));
+    counting.fold_and_prune();
+    assert!(counting.facts.removed.is_empty());
 }
 
 #[test]

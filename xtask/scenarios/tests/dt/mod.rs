@@ -5,4 +5,5 @@
 mod counter;
 mod deltas;
 mod faults;
+mod removals;
 mod schedules;
