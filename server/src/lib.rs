@@ -11,6 +11,8 @@ pub mod audit;
 pub mod backup;
 mod batch;
 pub mod cleanup;
+#[doc(hidden)]
+pub mod confirmation;
 mod connection_limit;
 mod data_types;
 pub mod delegation;

@@ -15,6 +15,7 @@ use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
 use hyper::StatusCode;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rondel_admin::client::{AdminClient, AdminError, Answer};
+use rondel_server::confirmation::UnconfirmedError;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::{
@@ -103,7 +104,7 @@ impl BucketArgs {
         request: impl AsyncFn(&AdminClient, &str, &str) -> Result<Answer, AdminError>,
     ) -> anyhow::Result<Answer> {
         let hosts = self.servers.resolve()?;
-        let client = admin_client::from_environment()?;
+        let client = admin_client::from_environment()?.with_confirmation();
         let path = format!(
             "/types/{}/buckets/{}/props",
             utf8_percent_encode(&self.bucket_type, NON_ALPHANUMERIC),
@@ -145,6 +146,9 @@ fn refusal(answer: &Answer) -> anyhow::Error {
             "set RONDEL_USER, RONDEL_PASSWORD and RONDEL_CA, or use a profile with credentials",
         ),
         StatusCode::FORBIDDEN => (Kind::Failed, "an administrator can allow it with `rondel security grant`"),
+        StatusCode::GATEWAY_TIMEOUT if message.starts_with(UnconfirmedError::PREFIX) => {
+            (Kind::Unavailable, UnconfirmedError::ADVICE)
+        }
         _ => (Kind::Failed, "`rondel bucket show` shows the current properties"),
     };
     failure_of(kind, message, advice)

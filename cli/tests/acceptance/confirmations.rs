@@ -18,10 +18,30 @@ fn a_change_names_the_member_that_is_down_and_a_wait_for_it_times_out() {
 
     dev.steer("stop", "node4").ok();
 
-    admin("quota set --bucket b objects=5").warns(&["down or cut off", "node4"]);
-    let removal = admin("security del-user alice");
-    assert_eq!(removal.err.matches("node4").count(), 1, "{removal:?}");
-    removal.ok();
+    let warns = |line: &str| drop(admin(line).warns(&["down or cut off", "node4"]));
+    let missing = ["the change is committed", "down or cut off", "node4", "stop them"];
+    let fails = |line: &str| drop(admin(line).fails(5, &missing));
+    fails("quota set --bucket b objects=5");
+    warns("quota set --bucket b objects=6");
+    admin("quota set --bucket b bytes=1MiB").fails(5, &["node4", "limit on objects is lifted"]);
+    warns("quota remove --bucket b");
+    warns("bucket-type create u --activate");
+    warns("security add-group web");
+    warns("security alter-user alice groups=web");
+    fails("security alter-user alice password=another-secret");
+    warns("security grant riak_kv.get on any to alice");
+    fails("security revoke riak_kv.get on any from alice");
+    warns("security revoke riak_kv.get on any from alice --if-exists");
+    fails("security del-user alice");
+    assert!(!admin("security users").ok().contains("alice"));
+
+    let url = format!("http://{}", dev.address("node1", "http"));
+    let bucket = |line: &str| rondel(["bucket"].into_iter().chain(line.split(' ')).chain(["--url", &url]));
+    bucket("set b r=1").fails(5, &missing);
+    assert!(bucket("show b").ok().contains("\nr: 1\n"));
+    bucket("reset b").fails(5, &missing);
+    assert!(!bucket("show b").ok().contains("\nr: 1\n"));
+
     admin("log level debug").fails(1, &["have not confirmed the change: node4"]);
 
     admin("repair now --timeout 1s").fails(5, &["timed out", "node4"]);

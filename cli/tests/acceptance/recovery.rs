@@ -36,7 +36,11 @@ fn a_fork_after_an_unnoticed_rollback_is_reported_and_resolved() {
     steer_all(&dev, "stop", &["node3", "node2"]);
     copy_dir(&data, &old);
     steer_all(&dev, "start", &["node2"]);
-    change_at(&dev, "node1", &["security", "del-user", "eve"]);
+    let removal = eventually("a decided removal", || {
+        Some(run_at(&dev, "node1", &["security", "del-user", "eve"]))
+            .filter(|it| it.err.contains("the change is committed"))
+    });
+    removal.fails(5, &["down or cut off", "node3"]);
     steer_all(&dev, "stop", &["node2", "node1"]);
     fs::remove_dir_all(&data).unwrap();
     fs::rename(&old, &data).unwrap();

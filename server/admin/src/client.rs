@@ -20,7 +20,10 @@ use rondel_client::{
     RateLimitWaiter,
     tls::{self, BadCertificate},
 };
-use rondel_server::http_client::{HttpConnection, ResponseBody};
+use rondel_server::{
+    confirmation::CONFIRM_HEADER,
+    http_client::{HttpConnection, ResponseBody},
+};
 use rustls::ClientConfig;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
@@ -65,6 +68,7 @@ pub struct AdminClient {
     timeout: Duration,
     waiter: Option<RateLimitWaiter>,
     on_warning: fn(&str),
+    asks_for_confirmation: bool,
     transport: Option<Arc<dyn Transport>>,
 }
 
@@ -99,6 +103,7 @@ impl Default for AdminClient {
             timeout: TIMEOUT_DEFAULT,
             waiter: None,
             on_warning: |_| {},
+            asks_for_confirmation: false,
             transport: None,
         }
     }
@@ -137,6 +142,13 @@ impl AdminClient {
     #[must_use]
     pub fn with_warning_handler(self, on_warning: fn(&str)) -> Self {
         Self { on_warning, ..self }
+    }
+
+    /// Asks the HTTP listener to confirm a change of a bucket's properties on all members, as the admin routes do.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_confirmation(self) -> Self {
+        Self { asks_for_confirmation: true, ..self }
     }
 
     /// Fetches a resource.
@@ -330,11 +342,14 @@ impl AdminClient {
         converse(address, stream, request, sink).await
     }
 
-    /// Adds `Host`, and the password if this client uses TLS.
+    /// Adds `Host`, the request for confirmation, and the password if this client uses TLS.
     fn add_headers(&self, address: &str, headers: &mut HeaderMap) -> Result<(), AdminError> {
         let host = HeaderValue::from_str(address)
             .map_err(|source| AdminError::Address { address: address.into(), source })?;
         headers.insert(header::HOST, host);
+        if self.asks_for_confirmation {
+            headers.insert(CONFIRM_HEADER, HeaderValue::from_static("all"));
+        }
         if let Some(authorization) = self.authorization.as_ref().filter(|_| self.tls.is_some()) {
             let value = HeaderValue::from_str(authorization).map_err(hyper::http::Error::from)?;
             headers.entry(header::AUTHORIZATION).or_insert(value);

@@ -6,6 +6,7 @@ use super::{
     refusal::Refusal,
 };
 use crate::{
+    confirmation::{self, CONFIRM_HEADER, IfDown},
     limits::PROPS_BYTES_MAX,
     operations::{BucketProps, ResetBucketProps, SetBucketProps, SetTypeProps, TypeProps},
     riak_json,
@@ -16,7 +17,7 @@ use axum::{
 };
 use bytes::Bytes;
 use rondel_kv::{InvalidProp, Props, PropsChange};
-use rondel_proto::riak::http::BucketPath;
+use rondel_proto::riak::{ErrorCode, http::BucketPath};
 use serde_json::{Map, Value, json};
 
 /// The most properties in one request, and the longest name. The search for a misspelt name takes time for each letter.
@@ -37,14 +38,25 @@ pub(super) async fn bucket_props(
             asked.check(&set)?;
             set.change = change(asked, body, "bucket").await?;
             asked.call(set).await?;
-            Ok(done(asked))
+            confirmed(asked).await
         }
         Method::DELETE => {
             asked.call(ResetBucketProps { bucket: bucket(path)? }).await?;
-            Ok(done(asked))
+            confirmed(asked).await
         }
         _ => of_bucket(asked, path).await,
     }
+}
+
+/// Returns the response to a committed change. Only a client that asks for it waits for all members, since Riak's
+/// clients set properties when they start, and must be able to do so during an outage.
+async fn confirmed(asked: &ParsedRequest<'_>) -> Result<Response, Refusal> {
+    if asked.headers.get(CONFIRM_HEADER).is_some_and(|value| value == "all") {
+        confirmation::confirm(&asked.http.cluster, IfDown::Fail).await.map_err(|error| {
+            Refusal::new(StatusCode::GATEWAY_TIMEOUT, format!("{error}\n")).with_code(ErrorCode::Timeout)
+        })?;
+    }
+    Ok(done(asked))
 }
 
 /// Gets or sets the properties of a bucket type.

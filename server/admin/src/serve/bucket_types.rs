@@ -3,6 +3,7 @@
 use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, ErrorResponse},
+    confirmation::{Confirmation, ConfirmedAnswer},
     methods::{get, post},
     node::NodeAdmin,
 };
@@ -141,9 +142,10 @@ async fn update(
     Extension(authorizer): Extension<Authorizer>,
     Extension(who): Extension<Principal>,
     wanted: Result<Json<TypeChange>, JsonRejection>,
-) -> Answer<Value> {
+) -> ConfirmedAnswer<Value> {
     let (client, Json(TypeChange { name, props })) = (client(&node)?, wanted?);
     refuse_closed(client, &name)?;
+    let confirmation = Confirmation::new(!props.is_empty());
     let change = meant(props)?;
     authorizer.may_set_hooks(&who, &name, &change)?;
     authorizer.may_attach(node.require_services()?, &who, &name, &change)?;
@@ -153,7 +155,7 @@ async fn update(
     let access = authorizer.guard().and_then(Guard::access);
     let change = with_hook_owner(&change, &who, On::Type(name.as_bytes()), client.buckets(), access);
     client.set_type_props(name.as_bytes(), &change).await?;
-    Ok(Json(json!({})))
+    Ok(confirmation.of(json!({})))
 }
 
 async fn delete(

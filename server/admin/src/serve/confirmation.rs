@@ -1,51 +1,87 @@
-//! Confirms that a pause, limit, switch or removal has taken effect on all members, before its route reports success.
+//! Confirms that a change has taken effect on all members, before its route reports success.
 //!
-//! A member that is up without the change makes the request fail. One that is down only causes a warning: it learns the
-//! change when it starts, and an outage must not block a revocation.
+//! A member that is up without the change makes the request fail. So does one that is down, unless the change only permits
+//! or creates something, or is a remedy for an outage.
 
 use super::{cluster::ErrorResponse, node::NodeAdmin};
 use crate::client::WARNING_HEADER;
 use axum::{
+    Extension, Json,
     body::{Body, to_bytes},
     extract::{Request, State},
     http::{HeaderValue, StatusCode},
     middleware::Next,
     response::{IntoResponse, Response},
 };
+use rondel_server::confirmation::{
+    self,
+    IfDown::{self, Fail, Warn},
+    UnconfirmedError,
+};
 use serde::Deserialize;
+use serde_json::json;
 use std::sync::Arc;
 
-/// The routes that change what each member enforces from its own copy of the cluster state.
+/// The routes that change what each member enforces from its own copy of the cluster state. A handler can replace its
+/// route's [`IfDown`] for one request, with a [`Confirmation`].
 ///
 /// No route that returns a secret belongs here, since the error would lose it. Changes of members and of automatic
 /// replacement need no confirmation, because consensus enforces them. A link confirms its own pause and limit.
-const CONFIRMED_ROUTES: &[&str] = &[
-    "/v1/bucket-types/activate",
-    "/v1/bucket-types/delete",
-    "/v1/bucket-types/update",
-    "/v1/cluster/confirm-copy",
-    "/v1/cluster/confirm-move",
-    "/v1/cluster/finalize",
-    "/v1/cluster/forget",
-    "/v1/dynamodb/enable",
-    "/v1/links/remove",
-    "/v1/quotas",
-    "/v1/s3/enable",
-    "/v1/s3/retention-limit",
-    "/v1/search/attach",
-    "/v1/search/delete",
-    "/v1/search/detach",
-    "/v1/search/schema/delete",
-    "/v1/security/confirm-targets",
-    "/v1/security/del-key",
-    "/v1/security/grant",
-    "/v1/security/reassign",
-    "/v1/security/revoke-certificate",
-    "/v1/security/role",
-    "/v1/security/rotate-ca",
-    "/v1/security/source",
-    "/v1/security/switch",
+const CONFIRMED_ROUTES: &[(&str, IfDown)] = &[
+    ("/v1/bucket-types/activate", Warn),
+    ("/v1/bucket-types/delete", Fail),
+    ("/v1/bucket-types/update", Fail),
+    ("/v1/cluster/confirm-copy", Warn),
+    ("/v1/cluster/confirm-move", Warn),
+    ("/v1/cluster/finalize", Warn),
+    ("/v1/cluster/forget", Warn),
+    ("/v1/dynamodb/enable", Warn),
+    ("/v1/links/remove", Fail),
+    ("/v1/quotas", Fail),
+    ("/v1/s3/enable", Warn),
+    ("/v1/s3/retention-limit", Fail),
+    ("/v1/search/attach", Warn),
+    ("/v1/search/delete", Fail),
+    ("/v1/search/detach", Fail),
+    // No index uses the schema, and a member that is cut off can't create one.
+    ("/v1/search/schema/delete", Warn),
+    ("/v1/security/confirm-targets", Warn),
+    ("/v1/security/del-key", Fail),
+    ("/v1/security/grant", Fail),
+    ("/v1/security/reassign", Warn),
+    ("/v1/security/revoke-certificate", Fail),
+    ("/v1/security/role", Fail),
+    // A step that needs all members is refused unless it is forced, and an error would lose the CAs for the clients.
+    ("/v1/security/rotate-ca", Warn),
+    ("/v1/security/source", Fail),
+    ("/v1/security/switch", Fail),
 ];
+
+/// How to confirm one request.
+#[derive(Clone)]
+pub(super) struct Confirmation {
+    if_down: IfDown,
+    /// What the operator must learn from an error, which replaces the response. Its field `warnings` is kept anyway.
+    caveats: Vec<String>,
+}
+
+/// The response of a handler that decides how its request is confirmed.
+pub(super) type ConfirmedAnswer<T> = Result<(Extension<Confirmation>, Json<T>), ErrorResponse>;
+
+impl Confirmation {
+    /// With `restricts`, a member that is down makes the request fail.
+    pub(super) fn new(restricts: bool) -> Self {
+        Self { if_down: IfDown::fail_if(restricts), caveats: Vec::new() }
+    }
+
+    pub(super) fn with_caveats(self, caveats: impl IntoIterator<Item = String>) -> Self {
+        Self { caveats: caveats.into_iter().collect(), ..self }
+    }
+
+    pub(super) fn of<T>(self, body: T) -> (Extension<Self>, Json<T>) {
+        (Extension(self), Json(body))
+    }
+}
 
 /// The part of a route's response that must reach the operator even if the confirmation fails.
 #[derive(Default, Deserialize)]
@@ -55,46 +91,38 @@ struct RouteWarnings {
 
 /// Serves a request, and then waits for the members if its route is one of [`CONFIRMED_ROUTES`].
 pub(super) async fn confirm(State(node): State<Arc<NodeAdmin>>, request: Request, next: Next) -> Response {
-    let is_confirmed = !request.method().is_safe() && CONFIRMED_ROUTES.contains(&request.uri().path());
-    let response = next.run(request).await;
-    let Some(cluster) = node.cluster().filter(|_| is_confirmed && response.status().is_success()) else {
+    let route = CONFIRMED_ROUTES.iter().find(|(path, _)| *path == request.uri().path());
+    let route = route.filter(|_| !request.method().is_safe());
+    let mut response = next.run(request).await;
+    let Some((cluster, &(_, if_down))) = node.cluster().zip(route).filter(|_| response.status().is_success())
+    else {
         return response;
     };
 
-    let spread = cluster.operator().spread_state().await;
-    let (mut parts, body) = response.into_parts();
-    let Ok(body) = to_bytes(body, usize::MAX).await else {
-        return StatusCode::INTERNAL_SERVER_ERROR.into_response();
-    };
-    let RouteWarnings { mut warnings } = serde_json::from_slice(&body).unwrap_or_default();
-    let down = members_down_warning(&spread.down).filter(|warning| !warnings.contains(warning));
-
-    if !spread.lagging.is_empty() {
-        warnings.extend(down);
-        return not_applied(&spread.lagging, warnings).into_response();
+    let Confirmation { if_down, caveats } =
+        response.extensions_mut().remove().unwrap_or(Confirmation { if_down, caveats: Vec::new() });
+    match confirmation::confirm(cluster, if_down).await {
+        Ok(warning) => {
+            if let Some(warning) = warning.and_then(|text| HeaderValue::try_from(text).ok()) {
+                response.headers_mut().append(WARNING_HEADER, warning);
+            }
+            response
+        }
+        Err(error) => unconfirmed(&error, caveats, response.into_body()).await,
     }
-    if let Some(warning) = down.and_then(|text| HeaderValue::try_from(text).ok()) {
-        parts.headers.append(WARNING_HEADER, warning);
-    }
-    Response::from_parts(parts, Body::from(body))
 }
 
-/// Returns the warning that a change has not reached the members that are `down`, if there are any.
-pub(super) fn members_down_warning(down: &[String]) -> Option<String> {
-    let names = down.join(", ");
-    (!down.is_empty()).then(|| {
-        format!("these members are down or cut off, and apply this only once they reconnect: {names}")
-    })
-}
+/// Returns the error that replaces a response with this `body`.
+async fn unconfirmed(error: &UnconfirmedError, caveats: Vec<String>, body: Body) -> Response {
+    let body = to_bytes(body, usize::MAX).await.unwrap_or_default();
+    let RouteWarnings { warnings } = serde_json::from_slice(&body).unwrap_or_default();
+    let error = json!({
+        "message": ([vec![error.to_string()], caveats, warnings].concat().join("; ")),
+        "advice": UnconfirmedError::ADVICE,
+        "lagging": error.lagging,
+        "down": error.down,
+    });
 
-fn not_applied(lagging: &[String], warnings: Vec<String>) -> ErrorResponse {
-    let names = lagging.join(", ");
-    let problem =
-        format!("the change is committed, but these members are up and have not applied it: {names}");
-    ErrorResponse {
-        // After a 503 the client would repeat the change at another node, and report that as the error.
-        status: StatusCode::GATEWAY_TIMEOUT,
-        message: [vec![problem], warnings].concat().join("; "),
-        advice: "they apply it once they recover: see `rondel doctor`. If the change is urgent, stop them",
-    }
+    // After a 503 the client would repeat the change at another node, and report that as the error.
+    (StatusCode::GATEWAY_TIMEOUT, Json(json!({ "error": error }))).into_response()
 }

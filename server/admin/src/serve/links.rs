@@ -4,6 +4,7 @@
 use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, ErrorResponse, running},
+    confirmation::{Confirmation, ConfirmedAnswer},
     methods::{get, post},
     node::NodeAdmin,
 };
@@ -167,9 +168,12 @@ async fn accept(
 async fn remove(
     State(node): State<Arc<NodeAdmin>>,
     link: Result<Json<LinkName>, JsonRejection>,
-) -> Answer<Removed> {
+) -> ConfirmedAnswer<Removed> {
     let Json(LinkName { name }) = link?;
-    Ok(Json(Removed { told: running(&node)?.operator().remove_link(&name).await? }))
+    let told = running(&node)?.operator().remove_link(&name).await?;
+
+    let caveat = (!told).then(|| "the other cluster has not answered: remove the link there too".to_owned());
+    Ok(Confirmation::new(true).with_caveats(caveat).of(Removed { told }))
 }
 
 async fn change(node: &NodeAdmin, name: &str, change: LinkChange) -> Answer<Value> {

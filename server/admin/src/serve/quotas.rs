@@ -3,6 +3,7 @@
 use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, ErrorResponse, running},
+    confirmation::{Confirmation, ConfirmedAnswer},
     methods::{get, post},
     node::NodeAdmin,
     security::{Node, bad},
@@ -108,7 +109,7 @@ fn told_of(of: &Limited) -> QuotaScope {
     }
 }
 
-async fn set(State(node): State<Node>, wanted: Result<Json<Quota>, JsonRejection>) -> Answer<Value> {
+async fn set(State(node): State<Node>, wanted: Result<Json<Quota>, JsonRejection>) -> ConfirmedAnswer<Value> {
     let Json(Quota { of, bytes, objects, requests, bandwidth }) = wanted?;
     let is_of_user = of.user.is_some();
     let of = match of {
@@ -157,7 +158,18 @@ async fn set(State(node): State<Node>, wanted: Result<Json<Quota>, JsonRejection
     }
     node.access()?.set_quota(&of, quota).await?;
     let lifted = before.filter(|_| !is_removal).map(|before| lifted(before, quota)).unwrap_or_default();
-    Ok(Json(json!({ "lifted": lifted })))
+
+    let restricts = !before.is_some_and(|before| only_loosens(before, quota));
+    let caveats = lifted.iter().map(|limit| format!("the earlier limit on {limit} is lifted"));
+    Ok(Confirmation::new(restricts).with_caveats(caveats).of(json!({ "lifted": lifted })))
+}
+
+/// Whether `after` raises or lifts a limit of `before`, and lowers or adds none.
+fn only_loosens(before: rondel_access::Quota, after: rondel_access::Quota) -> bool {
+    let limits = |quota: rondel_access::Quota| {
+        [quota.bytes, quota.objects, quota.requests, quota.bandwidth].map(|limit| limit.unwrap_or(u64::MAX))
+    };
+    before != after && limits(before).into_iter().zip(limits(after)).all(|(before, after)| before <= after)
 }
 
 /// The names of the limits that `before` has and `after` lacks.

@@ -3,6 +3,7 @@
 use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, ErrorResponse, running},
+    confirmation::{Confirmation, ConfirmedAnswer},
     delegations::Inventory,
     master_keys,
     methods::{get, post},
@@ -296,13 +297,13 @@ async fn set_retention_limit(
     State(node): State<Node>,
     Extension(who): Extension<Principal>,
     request: JsonBody<RetentionLimit>,
-) -> Answer<RetentionLimit> {
+) -> ConfirmedAnswer<RetentionLimit> {
     let store = store(&node)?;
     let Json(limit) = request?;
 
     store.set_retention_limit_days(limit.days).await?;
     node.audit(&who, "s3-retention-limit", "s3".into(), json!(limit));
-    Ok(Json(limit))
+    Ok(Confirmation::new(limit.days.is_some()).of(limit))
 }
 
 /// The body of `POST /v1/s3/forget-lost`.

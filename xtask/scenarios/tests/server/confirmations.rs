@@ -1,4 +1,4 @@
-//! An admin route reports success only once its change has taken effect on the members that are up.
+//! An admin route reports success only once its change has taken effect on all members.
 
 use http_body_util::BodyExt as _;
 use hyper::{Request, StatusCode, header::CONTENT_TYPE};
@@ -7,12 +7,12 @@ use rondel_core::testing::{Shape, Sim, TestCluster};
 use rondel_dt::DtVnode;
 use rondel_kv::{Client, Config, KvVnode, PropsChange, VnodeConfig};
 use rondel_server::{Guard, NodeServices};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::{sync::Arc, time::Duration};
 use tower_service::Service as _;
 
 #[test]
-fn a_switch_fails_for_a_member_that_lags_and_warns_of_one_that_is_down() {
+fn a_switch_fails_for_a_member_that_lags_or_is_down() {
     let sim = Sim::new(1);
     let cluster = TestCluster::new(&sim, Shape::of(3), |node| {
         node.service::<KvVnode>(VnodeConfig::default()).service::<DtVnode>(())
@@ -46,8 +46,16 @@ fn a_switch_fails_for_a_member_that_lags_and_warns_of_one_that_is_down() {
         }
 
         cluster.kill(2);
+        sim.sleep(Duration::from_secs(30)).await;
+        let began = node.env().now();
         let down = switch(false).await;
-        assert_eq!(down.status(), StatusCode::OK);
-        assert!(down.headers()["rondel-warning"].to_str().unwrap().ends_with("reconnect: node-2"));
+        assert!(node.env().now() - began < Duration::from_secs(5), "the route has waited for the member");
+        assert_eq!(down.status(), StatusCode::GATEWAY_TIMEOUT);
+        let body: Value =
+            serde_json::from_slice(&down.into_body().collect().await.unwrap().to_bytes()).unwrap();
+        assert_eq!((&body["error"]["down"], &body["error"]["lagging"]), (&json!(["node-2"]), &json!([])));
+
+        let other = Client::new(&cluster.node(1).await, Config::default());
+        assert_eq!(other.props(b"t").unwrap().to_json()["allow_mult"], false);
     }));
 }

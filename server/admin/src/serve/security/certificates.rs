@@ -75,7 +75,7 @@ pub(super) async fn revoke(State(node): State<Node>, wanted: JsonBody<RevokeCert
     let older = others.into_values().filter(|other| !other.checks_revocations);
     let warning =
         |other: NodeStatus| format!("{} accepts revoked certificates until it is upgraded", other.name);
-    Ok(Json(node.with_members_down(Outcome { unchanged: None, warnings: older.map(warning).collect() })))
+    Ok(Json(Outcome { unchanged: None, warnings: older.map(warning).collect() }))
 }
 
 pub(super) fn unable(error: impl ToString) -> ErrorResponse {

@@ -3,12 +3,15 @@
 use super::{Inventory, JsonBody, Node, bad};
 use crate::{
     api::security::{Grant, Outcome},
-    serve::cluster::{Answer, ErrorResponse},
+    serve::{
+        cluster::ErrorResponse,
+        confirmation::{Confirmation, ConfirmedAnswer},
+    },
 };
 use axum::{Json, extract::State};
 use rondel_access::{Access, DYNAMODB_TYPE, INDEX_TYPE, Permission, S3_TYPE, SCHEMA_TYPE, Target};
 
-pub(super) async fn grant(State(node): State<Node>, wanted: JsonBody<Grant>) -> Answer<Outcome> {
+pub(super) async fn grant(State(node): State<Node>, wanted: JsonBody<Grant>) -> ConfirmedAnswer<Outcome> {
     let (access, Json(wanted)) = (node.access()?, wanted?);
     let permissions = wanted.permissions.iter().map(|word| word.parse());
     let permissions: Vec<Permission> = permissions
@@ -30,11 +33,11 @@ pub(super) async fn grant(State(node): State<Node>, wanted: JsonBody<Grant>) -> 
         let mut outcome = revoke(access, &permissions, &on, &wanted.whose).await?;
         outcome.warnings.extend(ownership_warning(&node, &on, &wanted.whose).await);
         outcome.warnings.extend(Inventory::take(&node.node).await.pause_warnings(&node.node));
-        return Ok(Json(node.with_members_down(outcome)));
+        return Ok(Confirmation::new(outcome.unchanged.is_none()).of(outcome));
     }
     let warnings = check_effect(&permissions, &on, type_exists)?;
     access.grant(&permissions, &on, &wanted.whose).await?;
-    Ok(Json(Outcome { unchanged: None, warnings }))
+    Ok(Confirmation::new(false).of(Outcome { unchanged: None, warnings }))
 }
 
 /// Says so if one of the users owns the table or S3 bucket, and so keeps all access to it.

@@ -48,7 +48,7 @@ pub(super) async fn delete(
     };
     access.delete_key(&id).await?;
     node.audit(&who, "del-key", format!("user {}", key.user), json!({ "key": id }));
-    Ok(Json(node.with_members_down(Outcome::default())))
+    Ok(Json(Outcome::default()))
 }
 
 impl From<KeyError> for ErrorResponse {

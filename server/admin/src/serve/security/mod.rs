@@ -8,7 +8,7 @@ mod keys;
 use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, ErrorResponse, running},
-    confirmation::members_down_warning,
+    confirmation::{Confirmation, ConfirmedAnswer},
     delegations::{Inventory, name_reuse_warning, remove_user},
     methods::{get, post},
     node::NodeAdmin,
@@ -65,15 +65,6 @@ impl Node {
         if let Some(guard) = self.authorizer.guard() {
             guard.note_change(&Event { who, what, on: Some(on), result: "ok", more: Some(more) }, true);
         }
-    }
-
-    /// Adds a warning about the members that have not learned of a change that takes access away.
-    fn with_members_down(&self, mut outcome: Outcome) -> Outcome {
-        let down = self.access().map(Access::members_down).unwrap_or_default();
-        if outcome.unchanged.is_none() {
-            outcome.warnings.extend(members_down_warning(&down));
-        }
-        outcome
     }
 }
 
@@ -168,13 +159,19 @@ fn name_of(proof: Proof) -> String {
     .to_owned()
 }
 
-async fn role(State(node): State<Node>, wanted: JsonBody<ChangeRole>) -> Answer<Outcome> {
+async fn role(State(node): State<Node>, wanted: JsonBody<ChangeRole>) -> ConfirmedAnswer<Outcome> {
     let (access, Json(mut wanted)) = (node.access()?, wanted?);
     for (name, value) in std::mem::take(&mut wanted.options) {
         wanted.set_option(&name, &value);
     }
     let ChangeRole { r#do, name, is_group, password, groups, options } = wanted;
     let (change, before) = (Change { password, groups, options }, SourceCoverage::of(access));
+    let restricts = match r#do {
+        RoleAction::Add => false,
+        RoleAction::Alter => may_take_access(access, &name, &change),
+        RoleAction::Remove => true,
+    };
+
     let mut warnings = Vec::new();
     match r#do {
         RoleAction::Add => access.add(&name, is_group, &change).await?,
@@ -197,8 +194,17 @@ async fn role(State(node): State<Node>, wanted: JsonBody<ChangeRole>) -> Answer<
         warnings.extend(Inventory::take(&node.node).await.pause_warnings(&node.node));
     }
     warnings.extend(before.warnings(access));
-    let outcome = Outcome { unchanged: None, warnings };
-    Ok(Json(if r#do == RoleAction::Add { outcome } else { node.with_members_down(outcome) }))
+    Ok(Confirmation::new(restricts).of(Outcome { unchanged: None, warnings }))
+}
+
+/// Whether a change sets a role's password, or sets its groups other than by adding some.
+fn may_take_access(access: &Access, name: &str, change: &Change) -> bool {
+    let held = access.roles().remove(name).map(|role| role.groups).unwrap_or_default();
+    let only_adds = |groups: &Vec<String>| {
+        held.keys().all(|group| groups.contains(group))
+            && groups.iter().any(|group| !held.contains_key(group))
+    };
+    change.password.is_some() || !change.groups.as_ref().is_none_or(only_adds)
 }
 
 /// Whether removing a role would lift the restrictions of other users.
@@ -237,7 +243,7 @@ impl SourceCoverage {
     }
 }
 
-async fn source(State(node): State<Node>, wanted: JsonBody<Source>) -> Answer<Outcome> {
+async fn source(State(node): State<Node>, wanted: JsonBody<Source>) -> ConfirmedAnswer<Outcome> {
     let (access, Json(wanted)) = (node.access()?, wanted?);
     let networks = crate::api::security::networks(&wanted.network).unwrap_or_default();
     let [network] = networks[..] else {
@@ -259,10 +265,11 @@ async fn source(State(node): State<Node>, wanted: JsonBody<Source>) -> Answer<Ou
         absent.map(|name| format!("{name} has no source {}", network.trunc())).collect();
     access.set_source(&wanted.whose, network, proof).await?;
     if warnings.len() == wanted.whose.len() {
-        return Ok(Json(Outcome { unchanged: Some(warnings.join("; ")), warnings: Vec::new() }));
+        let outcome = Outcome { unchanged: Some(warnings.join("; ")), warnings: Vec::new() };
+        return Ok(Confirmation::new(false).of(outcome));
     }
     warnings.extend(before.warnings(access));
-    Ok(Json(node.with_members_down(Outcome { unchanged: None, warnings })))
+    Ok(Confirmation::new(true).of(Outcome { unchanged: None, warnings }))
 }
 
 async fn switch(State(node): State<Node>, wanted: JsonBody<Switch>) -> Answer<Value> {
@@ -291,11 +298,9 @@ async fn switch(State(node): State<Node>, wanted: JsonBody<Switch>) -> Answer<Va
         ("closed", _) => access.close(anyway).await?,
         _ => return Err(bad(format!("security can't be `{to}`"), "give off, open or closed")),
     }
-    let mut outcome =
-        if to == "closed" { node.with_members_down(Outcome::default()) } else { Outcome::default() };
-    outcome.warnings.extend(inventory.resumption_warnings(&work_before));
-    outcome.warnings.extend(inventory.pause_warnings(&node.node));
-    Ok(Json(json!({ "security": word(access.security()), "warnings": outcome.warnings })))
+    let mut warnings = inventory.resumption_warnings(&work_before);
+    warnings.extend(inventory.pause_warnings(&node.node));
+    Ok(Json(json!({ "security": word(access.security()), "warnings": warnings })))
 }
 
 fn has_administrator(access: &Access) -> bool {

@@ -53,6 +53,7 @@ impl Site {
             Ok(answer) if answer.status.is_success() => {
                 AdminReply::Done(serde_json::from_slice(&answer.body).unwrap_or_default())
             }
+            Ok(answer) if lacks_only_members_that_are_down(&answer) => AdminReply::Done(Value::Null),
             Ok(answer)
                 if matches!(answer.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT) =>
             {
@@ -114,6 +115,12 @@ impl Site {
     fn admin_client(self: &Arc<Self>) -> AdminClient {
         AdminClient::default().with_transport(Arc::new(AdminRoutes(Arc::clone(self))))
     }
+}
+
+/// Whether an error says that all members that are up have applied the change. The operator does not repeat such a one.
+fn lacks_only_members_that_are_down(answer: &Answer) -> bool {
+    let body: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+    body["error"]["lagging"].as_array().is_some_and(Vec::is_empty)
 }
 
 /// Serves the requests of the operator in the processes of the nodes, whose numbers are their addresses.
