@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     failure::{Kind, failure_of},
-    output::{Output, Report, visible_lines},
+    output::{Output, Report, counted, visible_lines},
 };
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use clap::Args;
@@ -26,6 +26,9 @@ use std::{
     io::{self, IsTerminal, Write},
     path::PathBuf,
 };
+
+/// How much of each sibling goes to standard error, which is often a terminal or a log.
+const SIBLING_BYTES_MAX: usize = 4096;
 
 /// Arguments of `rondel kv get`.
 #[derive(Args, Debug)]
@@ -101,9 +104,14 @@ fn siblings(contents: &[RpbContent]) -> String {
             }
         };
         text += &format!("--- {} of {}: {what}\n", index + 1, contents.len());
-        text += &visible_lines(&content.value);
-        if !content.value.is_empty() && !content.value.ends_with(b"\n") {
+
+        let (shown, rest) = content.value.split_at(content.value.len().min(SIBLING_BYTES_MAX));
+        text += &visible_lines(shown);
+        if !shown.is_empty() && !shown.ends_with(b"\n") {
             text.push('\n');
+        }
+        if !rest.is_empty() {
+            text += &format!("[{} more; `--format json` prints all]\n", counted(rest.len() as u64, "byte"));
         }
     }
     text
@@ -242,6 +250,16 @@ mod tests {
             siblings(&contents),
             "--- 1 of 3: text/plain, 4 bytes\none\\u{1b}\n--- 2 of 3: text/plain, 4 bytes\ntwo\n--- 3 of 3: deleted\n"
         );
+    }
+
+    #[test]
+    fn a_large_sibling_is_cut_short() {
+        let mut contents = object(&["large", "small"]).contents;
+        contents[0].value = vec![0xff; SIBLING_BYTES_MAX + 900].into();
+
+        let shown = visible_lines(&[0xff; SIBLING_BYTES_MAX]);
+        let end = "[900 bytes more; `--format json` prints all]\n--- 2 of 2: text/plain, 5 bytes\nsmall\n";
+        assert_eq!(siblings(&contents), format!("--- 1 of 2: text/plain, 4996 bytes\n{shown}\n{end}"));
     }
 
     #[test]
