@@ -1,6 +1,11 @@
 //! `rondel repair`: shows and triggers anti-entropy, manages quarantined items, and salvages removed nodes.
 
-use super::{cluster, s3::post_long, times, wait::Wait};
+use super::{
+    cluster,
+    s3::{WORK_GOES_ON, post_long},
+    times,
+    wait::{Wait, WaitArgs},
+};
 use crate::{
     failure::{Kind, failure, failure_of},
     irreversible,
@@ -38,6 +43,8 @@ pub(crate) struct Salvage {
     /// The data directories of all removed nodes, on the machine of the member that --admin names
     #[arg(required = true, value_name = "DIRECTORY")]
     directories: Vec<PathBuf>,
+    #[command(flatten)]
+    wait: WaitArgs,
     #[command(flatten)]
     hosts: AdminHosts,
 }
@@ -135,8 +142,10 @@ fn unrestorable(count: u64) -> String {
 
 async fn salvage(options: &Salvage, output: Output) -> anyhow::Result<()> {
     let directories = options.directories.iter().map(std::path::absolute).collect::<Result<_, _>>()?;
-    let report: SalvageReport =
-        post_long(&options.hosts, "/v1/repair/salvage", &SalvageRequest::new(directories)).await?;
+    let request = SalvageRequest::new(directories);
+    let work = post_long::<SalvageReport>(&options.hosts, "/v1/repair/salvage", &request);
+    let advice = format!("keep the directories: {WORK_GOES_ON}");
+    let report = options.wait.until("the salvage of the directories", &advice, output, work).await?;
 
     output.report_outcome(&report)?;
     if report.unreadable > 0 {

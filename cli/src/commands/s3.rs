@@ -3,7 +3,10 @@
 pub(super) mod key;
 mod replication;
 
-use super::cluster::{change, first, get};
+use super::{
+    cluster::{change, first, get},
+    wait::WaitArgs,
+};
 use crate::{
     admin_client,
     failure::{Kind, failure, failure_of, kind},
@@ -33,6 +36,12 @@ use std::{
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of a page of a check, which may hold an object of 5 TiB, and of a garbage collection.
 const WORK_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3_600);
+/// The advice after the timeout of a single request, which a disconnect does not cancel.
+pub(super) const WORK_GOES_ON: &str =
+    "the node goes on with the work that it has begun; run the command again later for the result";
+/// The advice after the timeout of a command that asks for one page after the other.
+const WORK_IS_INCOMPLETE: &str =
+    "the work is incomplete; run the command again with a longer --timeout, or none";
 
 /// The subcommands of `rondel s3`.
 #[derive(Subcommand, Debug)]
@@ -46,6 +55,8 @@ pub(crate) enum Command {
         /// The bucket to check [default: all]
         bucket: Option<String>,
         #[command(flatten)]
+        wait: WaitArgs,
+        #[command(flatten)]
         hosts: AdminHosts,
     },
     /// Apply the lifecycle rules, collect garbage and sweep for unreferenced data, as the cluster does by itself
@@ -57,12 +68,16 @@ pub(crate) enum Command {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
+        wait: WaitArgs,
+        #[command(flatten)]
         hosts: AdminHosts,
     },
     /// Copy the data that belongs to no object or bucket into a bucket, before `gc --force` deletes it
     LostFound {
         /// An existing bucket, which receives the data of all users
         bucket: String,
+        #[command(flatten)]
+        wait: WaitArgs,
         #[command(flatten)]
         hosts: AdminHosts,
     },
@@ -88,6 +103,8 @@ pub(crate) enum Command {
         /// The source bucket
         bucket: String,
         #[command(flatten)]
+        wait: WaitArgs,
+        #[command(flatten)]
         hosts: AdminHosts,
     },
     /// Set whether a bucket's replica follows deletes by version id, such as the removal of a delete marker
@@ -100,6 +117,8 @@ pub(crate) enum Command {
         bucket: String,
         /// The object's key
         key: String,
+        #[command(flatten)]
+        wait: WaitArgs,
         #[command(flatten)]
         hosts: AdminHosts,
     },
@@ -133,9 +152,29 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                 Ok(output.report(&change::<Enabled>(&hosts, "/v1/s3/enable", &json!({})).await?)?)
             }
             Command::Status(hosts) => status(&hosts, output).await,
-            Command::Check { bucket, hosts } => check(&hosts, bucket, output).await,
-            Command::Gc { now, force, hosts } => collect(&hosts, GcRequest::new(now, force), output).await,
-            Command::LostFound { bucket, hosts } => copy_unreferenced(&hosts, bucket, output).await,
+            Command::Check { bucket, wait, hosts } => {
+                wait.until(
+                    "the check of every object",
+                    WORK_IS_INCOMPLETE,
+                    output,
+                    check(&hosts, bucket, output),
+                )
+                .await
+            }
+            Command::Gc { now, force, wait, hosts } => {
+                let work = collect(&hosts, GcRequest::new(now, force), output);
+                wait.until(
+                    "the lifecycle rules, the garbage collection and the sweep",
+                    WORK_GOES_ON,
+                    output,
+                    work,
+                )
+                .await
+            }
+            Command::LostFound { bucket, wait, hosts } => {
+                let work = copy_unreferenced(&hosts, bucket, output);
+                wait.until("the copy of the unreferenced data", WORK_GOES_ON, output, work).await
+            }
             Command::SetOwner { bucket, user, hosts } => {
                 let done: SetOwner = change(&hosts, "/v1/s3/set-owner", &SetOwner::new(bucket, user)).await?;
                 Ok(output.report(&done)?)
@@ -144,12 +183,21 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                 let limit: RetentionLimit = change(&hosts, "/v1/s3/retention-limit", &days).await?;
                 Ok(output.report(&limit)?)
             }
-            Command::Resync { bucket, hosts } => replication::resync(&hosts, bucket, output).await,
+            Command::Resync { bucket, wait, hosts } => {
+                let work = replication::resync(&hosts, bucket, output);
+                wait.until("all versions to be queued", WORK_IS_INCOMPLETE, output, work).await
+            }
             Command::MirrorDeletes(options) => replication::mirror_deletes(options, output).await,
-            Command::Reinstate(options) => replication::reinstate(options, output).await,
-            Command::ForgetLost { bucket, key, hosts } => {
+            Command::Reinstate(options) => {
+                let wait = options.wait;
+                let work = replication::reinstate(options, output);
+                wait.until("all objects to be reinstated", WORK_IS_INCOMPLETE, output, work).await
+            }
+            Command::ForgetLost { bucket, key, wait, hosts } => {
                 let request = json!({ "bucket": bucket, "key": key });
-                let report: ForgetLostReport = post_long(&hosts, "/v1/s3/forget-lost", &request).await?;
+                let work = post_long::<ForgetLostReport>(&hosts, "/v1/s3/forget-lost", &request);
+                let report =
+                    wait.until("the lost versions to be dropped", WORK_GOES_ON, output, work).await?;
                 Ok(output.report(&report)?)
             }
             Command::Key(command) => key::run(command, output).await,

@@ -1,6 +1,7 @@
 //! Commands name the members that lack a change, and those that wait can time out.
 
 use crate::harness::{Dev, eventually, rondel};
+use std::net::TcpListener;
 
 #[test]
 fn a_change_names_the_member_that_is_down_and_a_wait_for_it_times_out() {
@@ -49,4 +50,25 @@ fn a_change_names_the_member_that_is_down_and_a_wait_for_it_times_out() {
         admin(&format!("cluster {step}")).ok();
     }
     admin("cluster decommission node4 --timeout 1s").fails(5, &["timed out", "node4 to leave"]);
+}
+
+#[test]
+fn a_long_request_times_out_and_says_what_it_has_waited_for() {
+    // The kernel accepts connections, and nobody answers them.
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = silent.local_addr().unwrap().to_string();
+
+    for (line, awaited) in [
+        ("s3 gc", "the sweep"),
+        ("s3 lost-found b", "unreferenced data"),
+        ("s3 check", "the check"),
+        ("s3 resync b", "queued"),
+        ("s3 reinstate b", "reinstated"),
+        ("s3 forget-lost b k", "lost versions"),
+        ("s3 key rotate", "rewrapped"),
+        ("repair salvage old", "the salvage"),
+    ] {
+        let command = line.split(' ').chain(["--timeout", "1s", "--admin", &address]);
+        rondel(command).fails(5, &["timed out while waiting for", awaited]);
+    }
 }

@@ -1,6 +1,6 @@
 //! `rondel s3 key`: generates, shows and rotates the master keys of S3 encryption.
 
-use super::{get, post_long};
+use super::{WORK_GOES_ON, WaitArgs, get, post_long};
 use crate::{
     failure::Advise,
     output::{Output, Report},
@@ -34,6 +34,8 @@ pub(crate) enum Command {
         /// Give up the keys that no member has. Their objects then count as damaged, and `rondel s3 check` lists them
         #[arg(long)]
         accept_loss: bool,
+        #[command(flatten)]
+        wait: WaitArgs,
         #[command(flatten)]
         hosts: AdminHosts,
     },
@@ -77,10 +79,13 @@ pub(super) async fn run(command: Command, output: Output) -> anyhow::Result<()> 
     match command {
         Command::Generate { file } => output.report(&generate(&file)?)?,
         Command::Status(hosts) => output.report(&get::<MasterKeys>(&hosts, "/v1/s3/keys").await?)?,
-        Command::Rotate { accept_loss, hosts } => {
+        Command::Rotate { accept_loss, wait, hosts } => {
             let mut request = RotateRequest::default();
             request.accept_loss = accept_loss;
-            output.report(&post_long::<Rotation>(&hosts, "/v1/s3/keys/rotate", &request).await?)?;
+
+            let work = post_long::<Rotation>(&hosts, "/v1/s3/keys/rotate", &request);
+            let advice = format!("keep all keys in the key files: {WORK_GOES_ON}");
+            output.report(&wait.until("all data keys to be rewrapped", &advice, output, work).await?)?;
         }
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use super::post_long;
 use crate::{
-    commands::{cluster::change, times::unix_ms},
+    commands::{cluster::change, times::unix_ms, wait::WaitArgs},
     output::{Output, Report, counted},
     targets::AdminHosts,
 };
@@ -44,6 +44,8 @@ pub(crate) struct ReinstateOptions {
     /// Only the objects that were set aside at this time or later, such as 2026-12-01T10:00 (UTC)
     #[arg(long, value_name = "DATE", value_parser = unix_ms)]
     since: Option<u64>,
+    #[command(flatten)]
+    pub(super) wait: WaitArgs,
     #[command(flatten)]
     hosts: AdminHosts,
 }
@@ -121,7 +123,7 @@ pub(super) async fn mirror_deletes(options: MirrorOptions, output: Output) -> an
 }
 
 pub(super) async fn reinstate(options: ReinstateOptions, output: Output) -> anyhow::Result<()> {
-    let ReinstateOptions { bucket, prefix, since, hosts } = options;
+    let ReinstateOptions { bucket, prefix, since, hosts, .. } = options;
     let mut summary = ReinstateSummary { bucket, keys: 0, reinstated: 0 };
     let mut warning = None;
     let mut next = Some(String::new());
