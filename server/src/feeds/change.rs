@@ -9,7 +9,10 @@ use crate::{
 };
 use bytes::Bytes;
 use rondel_buckets::{Buckets, bucket_bytes};
-use rondel_core::feed::{FeedError, RawChange, Receipt};
+use rondel_core::{
+    Cluster,
+    feed::{FeedError, RawChange, Receipt},
+};
 use rondel_kv::{Bucket, ConsistentObject, DataType, Fetched, Props};
 use serde_json::{Value, json};
 
@@ -40,6 +43,7 @@ impl BucketFeed {
     /// Returns changes as a read at `now_ms` would show them.
     pub(crate) fn decode(
         &self,
+        cluster: &Cluster,
         buckets: &Buckets,
         changes: &[RawChange],
         now_ms: u64,
@@ -52,7 +56,7 @@ impl BucketFeed {
                 receipt: raw.receipt.clone(),
                 attempts: raw.attempts,
                 sequence: raw.sequence,
-                value: ChangedValue::of(raw, &props, now_ms)?,
+                value: ChangedValue::of(cluster, raw, &props, now_ms)?,
             })
         };
         changes.iter().map(decode).collect()
@@ -107,10 +111,11 @@ impl Change {
 }
 
 impl ChangedValue {
-    fn of(raw: &RawChange, props: &Props, now_ms: u64) -> Result<Self, FeedError> {
+    fn of(cluster: &Cluster, raw: &RawChange, props: &Props, now_ms: u64) -> Result<Self, FeedError> {
         if let Some(datatype) = props.datatype {
-            let value =
-                raw.item()?.and_then(|facts| rondel_dt::Fetched::from_facts(&facts, kind_of(datatype)));
+            let value = raw
+                .item()?
+                .and_then(|facts| rondel_dt::Fetched::from_facts_in(cluster, &facts, kind_of(datatype)));
             return Ok(Self::DataType(datatype, value));
         }
 

@@ -7,7 +7,7 @@ use super::{BucketFeed, FeedSpec};
 use crate::{Guard, operations::Error};
 use bytes::Bytes;
 use rondel_access::{Denied, On, Permission, Principal};
-use rondel_core::feed::RawChange;
+use rondel_core::{Cluster, feed::RawChange};
 use rondel_kv::{
     Bucket, Client, Condition, Content, Context, GetOptions, PutError, PutOptions, QueryOptions,
 };
@@ -29,6 +29,7 @@ enum LetterSlot {
 pub(crate) struct LetterBox<'a> {
     feed: &'a BucketFeed,
     bucket: &'a Bucket,
+    cluster: &'a Cluster,
     client: &'a Client,
     guard: &'a Guard,
     who: &'a Principal,
@@ -62,11 +63,12 @@ impl<'a> LetterBox<'a> {
     /// Returns `None` for a feed without dead letters.
     pub(crate) fn of(
         feed: &'a BucketFeed,
+        cluster: &'a Cluster,
         client: &'a Client,
         guard: &'a Guard,
         who: &'a Principal,
     ) -> Option<Self> {
-        Some(Self { feed, bucket: &feed.spec.dead_letters.as_ref()?.bucket, client, guard, who })
+        Some(Self { feed, bucket: &feed.spec.dead_letters.as_ref()?.bucket, cluster, client, guard, who })
     }
 
     /// Stores a change that has just failed with `error`, in place of an earlier letter of its key.
@@ -142,7 +144,10 @@ impl<'a> LetterBox<'a> {
     /// Returns a change's key, and its letter.
     fn compose(&self, raw: &RawChange, error: &str) -> Result<(Bytes, Value), Error> {
         let now_ms = self.guard.env().unix_ms();
-        let change = self.feed.decode(self.client.buckets(), std::slice::from_ref(raw), now_ms)?.remove(0);
+        let change = self
+            .feed
+            .decode(self.cluster, self.client.buckets(), std::slice::from_ref(raw), now_ms)?
+            .remove(0);
         let key = change.key.clone();
 
         let mut letter = change.into_json(&self.feed.spec.bucket);

@@ -179,7 +179,7 @@ impl ChangeConsumer for PushConsumer<'_> {
             let now_ms = self.node.cluster.env().unix_ms();
             let changes = self
                 .feed
-                .decode(self.node.client.buckets(), changes, now_ms)
+                .decode(&self.node.cluster, self.node.client.buckets(), changes, now_ms)
                 .map_err(DeliveryError::unknown)?;
             bill(&request, &changes);
             request.settle();
@@ -195,7 +195,7 @@ impl ChangeConsumer for PushConsumer<'_> {
         Box::pin(async move {
             let who = self.feed.principal();
             let is_due = self.feed.spec.dead_letters.as_ref().is_some_and(|to| to.is_due(change.attempts));
-            match LetterBox::of(self.feed, &self.node.client, &self.node.guard, &who) {
+            match LetterBox::of(self.feed, &self.node.cluster, &self.node.client, &self.node.guard, &who) {
                 Some(letters) if is_due => Ok(letters.store(change, error).await.map(|()| true)?),
                 _ => Ok(false),
             }

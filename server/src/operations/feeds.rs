@@ -192,7 +192,12 @@ impl Server {
             page.is_caught_up = false;
         }
 
-        let changes = feed.decode(buckets, &page.changes, self.guard.env().unix_ms())?;
+        let changes = feed.decode(
+            self.services.registry.cluster(),
+            buckets,
+            &page.changes,
+            self.guard.env().unix_ms(),
+        )?;
         feeds::bill(&request, &changes);
         Ok(FeedPage {
             bucket: feed.spec.bucket,

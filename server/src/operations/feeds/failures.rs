@@ -72,7 +72,8 @@ impl Server {
         failed.check_limits()?;
         let FailedChanges { mut deferred, mut rejected } = failed;
 
-        let letters = LetterBox::of(feed, &self.services.kv, &self.guard, who);
+        let letters =
+            LetterBox::of(feed, self.services.registry.cluster(), &self.services.kv, &self.guard, who);
         let Some((letters, settings)) = letters.as_ref().zip(feed.spec.dead_letters.as_ref()) else {
             if !rejected.is_empty() {
                 return Err(without_dead_letters(feed));
@@ -98,7 +99,8 @@ impl Server {
         feed: &BucketFeed,
         scope: RetryScope,
     ) -> Result<RetryOutcome, Error> {
-        let letters = LetterBox::of(feed, &self.services.kv, &self.guard, who);
+        let letters =
+            LetterBox::of(feed, self.services.registry.cluster(), &self.services.kv, &self.guard, who);
         let (keys, next) = match (scope, &letters) {
             (RetryScope::Key(key), _) => (vec![key], None),
             (RetryScope::DeadLetters { .. }, None) => return Err(without_dead_letters(feed)),

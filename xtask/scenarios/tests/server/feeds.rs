@@ -11,7 +11,7 @@ use rondel_core::{
     Cluster,
     testing::{Shape, Sim, TestCluster},
 };
-use rondel_dt::DtVnode;
+use rondel_dt::{Context, DtVnode, Key, Kind, MapChange, Value};
 use rondel_kv::{Client, Config, ConsistentObject, KvVnode, PropsChange, VnodeConfig};
 use rondel_proto::riak::{ErrorCode, feed::*, messages::*};
 use rondel_server::{
@@ -75,6 +75,27 @@ fn a_feed_delivers_what_a_get_returns_in_every_kind_of_bucket() {
             assert!(node.manage(root, FeedAction::Skip, kind).await.unwrap().skipped, "{kind}");
             assert_eq!(node.poll(root, kind, &[]).await, Ok(Vec::new()), "{kind}");
         }
+    });
+}
+
+#[test]
+fn the_context_of_a_change_removes_only_the_amounts_in_that_change() {
+    run(1, async |cluster, node, root| {
+        let props = PropsChange::from_json(&json!({ "datatype": "map" })).unwrap();
+        node.kv.buckets().create_type(b"maps", &props).await.unwrap();
+        node.kv.buckets().activate_type(b"maps").await.unwrap();
+        node.create(root, "f", "maps").await.unwrap();
+        let dt = rondel_dt::Client::new(&cluster.node(0).await, rondel_dt::Config::default());
+        let map = dt.map(Key::new("maps", "b", KEY).unwrap());
+
+        map.update(MapChange::new().count("n", 100), None).await.unwrap();
+        let change = node.poll(root, "f", &[]).await.unwrap().remove(0);
+        let context = Context::from_bytes(&change.crdt.unwrap().context.unwrap()).unwrap();
+        map.update(MapChange::new().count("n", 1), None).await.unwrap();
+        map.update(MapChange::new().remove("n", Kind::Counter), Some(&context)).await.unwrap();
+
+        let (fields, _) = map.fields().await.unwrap();
+        assert_eq!(Vec::from_iter(fields.into_values()), [Value::Counter(1)]);
     });
 }
 
