@@ -12,7 +12,7 @@ use crate::{
     dispatch::{Outgoing, Shared},
     handoff::{
         pacing::SliceSize,
-        refill::slice::{COPY_HEAD_BYTES, Copy, put_copy, put_place, take_copy, take_place},
+        refill::slice::{COPY_HEAD_BYTES, Copy, put_copy, put_name, put_place, take_copies, take_place},
     },
     reply::{Failure, FailureCode, Outcome},
     ring::{Occupant, Partition, REPLICAS_MAX},
@@ -44,7 +44,7 @@ pub const BYTES_MAX: usize = 1 << 20;
 /// Rows processed between yields, so that requests do not wait for a whole slice.
 pub(crate) const ROWS_PER_TURN: usize = 32;
 /// Timeout for one slice. The first slice also waits for the responder's writes in flight.
-const DEADLINE: Duration = Duration::from_secs(20);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 /// How long a responder pauses for clients at most while it checks one list of digests. Well below [`DEADLINE`].
 const PAUSES_WITHIN: Duration = Duration::from_secs(2);
 
@@ -85,20 +85,16 @@ pub(crate) struct Difference {
     pub(crate) copies: Vec<Copy>,
     /// Positions of rows that are corrupt at the source.
     pub(crate) damaged: Vec<Position>,
-    /// Whether the source has left out a row that is too large to send.
-    pub(crate) has_unsendable: bool,
+    /// The oversized rows, which the source has only named.
+    pub(crate) oversized: Vec<RowPlace>,
     /// Where the next slice starts; `None` at the end.
     pub(crate) next: Option<RowPlace>,
 }
 
-/// Request kinds: the rows that the requester lacks, or which of its rows the responder lacks.
+/// Request kinds: the rows that the requester lacks, or which of its rows the responder lacks. The next two
+/// belong to [`pieces`](crate::handoff::pieces).
 const ROWS: u8 = 0;
 const MISSING: u8 = 1;
-
-/// Bits of the first byte of a slice. Only a request with [`flags::HEEDFUL`] gets the second, since earlier releases would
-/// take it for the first.
-const IS_LAST: u8 = 1;
-const HAS_UNSENDABLE: u8 = 2;
 
 /// Fetches the next slice of rows, up to position `last`, that the source has and that are absent or different here.
 pub(crate) async fn missing_here(
@@ -409,7 +405,7 @@ async fn rows_beyond(
 ) -> Outcome {
     let service = &shared.master.services[part.service];
     let as_owner = head.slots != 0;
-    let may_leave_out = head.flags & flags::HEEDFUL != 0 && !service.holds_registers();
+    let may_name = head.flags & flags::HEEDFUL != 0 && !service.holds_registers();
     if after.is_none() {
         // Flush the writes that this node admitted before it knew the request's `ver`, or the comparison would miss them.
         shared.master.pass(part.partition, shared.env.now() + DEADLINE).await?;
@@ -433,7 +429,7 @@ async fn rows_beyond(
         (reached, end) = (Some(upto.clone()), false);
     }
     let (mut copies, mut damaged) = (Vec::new(), Vec::new());
-    let mut has_unsendable = false;
+    let mut oversized = Vec::new();
     for (number, (at, row)) in rows.into_iter().enumerate() {
         if number % ROWS_PER_TURN == ROWS_PER_TURN - 1 {
             tokio::task::yield_now().await;
@@ -451,10 +447,11 @@ async fn rows_beyond(
                 if is_known {
                     continue;
                 }
-                if shared.master.check_size(part.service, part.partition, &at, item.len()) || !may_leave_out {
-                    copies.push((at, n_val, exported(shared, service, item)));
+                shared.master.check_size(part.service, part.partition, &at, item.len());
+                if may_name && shared.master.oversized().is_oversized(item.len()) {
+                    oversized.push(at);
                 } else {
-                    has_unsendable = true;
+                    copies.push((at, n_val, exported(shared, service, item)));
                 }
             }
             Ok(Row { body: Body::Item(_), .. }) => {}
@@ -478,14 +475,14 @@ async fn rows_beyond(
         shared.master.pass(part.partition, shared.env.now() + DEADLINE).await?;
     }
     let mut out = BytesMut::new();
-    let bit = |is_set, bit| if is_set { bit } else { 0 };
-    out.put_u8(bit(end, IS_LAST) | bit(has_unsendable, HAS_UNSENDABLE));
+    out.put_u8(u8::from(end));
     let (position, key) = reached.unwrap_or((part.partition.last(), Bytes::new()));
     put_place(&mut out, position, &key);
     out.put_u32_le(u32::try_from(damaged.len()).expect("a slice has few rows"));
     damaged.iter().for_each(|position| out.put_u64_le(position.0));
     out.reserve(copies.iter().map(|(at, _, item)| COPY_HEAD_BYTES + at.key.len() + item.len()).sum());
     copies.iter().for_each(|(at, n_val, item)| put_copy(&mut out, at, *n_val, item));
+    oversized.iter().for_each(|at| put_name(&mut out, at));
     Ok(out.freeze())
 }
 
@@ -528,17 +525,13 @@ async fn missing(
 
 fn parse_difference(mut body: Bytes) -> Result<Difference, Failure> {
     let bad = || Failure::because(FailureCode::BadRequest, "an answer to a comparison that does not decode");
-    let bits = body.try_get_u8().map_err(|_| bad())?;
+    let end = body.try_get_u8().map_err(|_| bad())? != 0;
     let reached = take_place(&mut body).ok_or_else(bad)?;
     let count = body.try_get_u32_le().map_err(|_| bad())?;
     let mut damaged = Vec::new();
     for _ in 0..count {
         damaged.push(Position(body.try_get_u64_le().map_err(|_| bad())?));
     }
-    let mut copies = Vec::new();
-    while !body.is_empty() {
-        copies.push(take_copy(&mut body).ok_or_else(bad)?);
-    }
-    let next = (bits & IS_LAST == 0).then_some(reached);
-    Ok(Difference { copies, damaged, has_unsendable: bits & HAS_UNSENDABLE != 0, next })
+    let (copies, oversized) = take_copies(body).ok_or_else(bad)?;
+    Ok(Difference { copies, damaged, oversized, next: (!end).then_some(reached) })
 }

@@ -169,6 +169,8 @@ pub struct HandoffState {
     pub transfer_limit: Pace,
     /// Rate limit on fetching rows that the local store has lost.
     pub(crate) refill_limit: Pace,
+    /// Held while this node pulls an oversized row, so that it assembles one at a time.
+    pub(crate) oversized_turn: tokio::sync::Mutex<()>,
     /// The ranges that can't be rebuilt, because no owner has all their rows.
     pub lost_ranges: watch::Sender<Vec<RangeInclusive<Position>>>,
     /// At least one peer reports that it keeps hints for this node.
@@ -193,6 +195,7 @@ impl HandoffState {
             pacing: Pacing::default(),
             transfer_limit,
             refill_limit,
+            oversized_turn: tokio::sync::Mutex::default(),
             lost_ranges: watch::Sender::default(),
             has_hints_on_peers: AtomicBool::new(false),
             lacks_memory_rows: AtomicBool::new(false),

@@ -11,7 +11,10 @@ mod strays;
 
 pub(super) use strays::look_again;
 
-use super::refill::slice::{self, SliceRange};
+use super::{
+    pieces,
+    refill::slice::{self, SliceRange},
+};
 use crate::{
     anti_entropy::compare::Source,
     dispatch::{Outgoing, Reach, Shared},
@@ -192,7 +195,7 @@ impl HintWalk {
             Err(NoCopy::Unavailable) => return (slot_of, false),
         };
         for target in targets {
-            if self.push(partition, target, &hint.item, &copy).await.is_none() {
+            if !self.push(partition, target, &hint.item, &copy).await {
                 return (slot_of, false);
             }
         }
@@ -227,28 +230,30 @@ impl HintWalk {
         removed
     }
 
-    /// Sends an item to an occupant. Returns the digest of what the occupant then holds durably.
-    async fn push(
-        &self,
-        partition: Partition,
-        to: Occupant,
-        at: &RowKey,
-        copy: &LocalReplica,
-    ) -> Option<Digest> {
-        let body = absorb_body(copy.n, &copy.item);
-        let slots = self.topology.slots(partition);
+    /// Sends an item to an occupant. Returns whether the occupant then holds it durably.
+    async fn push(&self, partition: Partition, to: Occupant, at: &RowKey, copy: &LocalReplica) -> bool {
+        let Self { shared, topology, service } = self;
+        let slots = topology.slots(partition).written_slots(to, usize::from(topology.replicas()));
+        let deadline = || shared.env.now() + delivery_timeout(&copy.item);
+
+        // An offer fails if the item has come from another node, or the occupant runs an earlier release.
+        if to.node != shared.me && shared.master.oversized().is_oversized(copy.item.len()) {
+            let owner = Source { node: to.node, slots };
+            if pieces::offer(shared, topology, owner, *service, (at, &copy.item), deadline()).await.is_ok() {
+                return true;
+            }
+        }
+
         let head = Head {
             flags: flags::REPAIR | flags::KNOWN,
-            slots: slots.written_slots(to, usize::from(self.topology.replicas())),
-            ver: slots.ver,
+            slots,
+            ver: topology.ver(partition),
             position: at.position,
-            ..self.shared.head(self.service, core_message::ABSORB)
+            ..shared.head(*service, core_message::ABSORB)
         };
-        let deadline = self.shared.env.now() + delivery_timeout(&body);
-        let outgoing = Outgoing { head, key: at.key.clone(), body, deadline };
-        let answer = self.shared.ask_bulk(to.node, self.service, outgoing).await.ok()?;
-        let digest = answer.first_chunk()?;
-        Some(Digest(u64::from_le_bytes(*digest)))
+        let body = absorb_body(copy.n, &copy.item);
+        let outgoing = Outgoing { head, key: at.key.clone(), body, deadline: deadline() };
+        shared.ask_bulk(to.node, *service, outgoing).await.is_ok()
     }
 
     async fn copy(&self, at: &RowKey, slot: u8) -> Result<LocalReplica, NoCopy> {

@@ -8,6 +8,7 @@
 //!
 //! Ownership handoff, rebuild and [anti-entropy](crate::anti_entropy) all pull rows through [`transfer`], or
 //! through [`registers`] for the services that hold those. [`pacing`] keeps ownership handoff out of the way of clients.
+//! An oversized row travels in [`pieces`].
 
 pub mod hinted;
 pub mod load;
@@ -15,6 +16,7 @@ pub mod lost_writes;
 pub mod memory;
 pub mod ownership;
 pub(crate) mod pacing;
+pub mod pieces;
 pub mod refill;
 pub mod registers;
 pub mod stateful;

@@ -20,7 +20,7 @@ use crate::{
     ring::{Occupant, Partition, Phase, SlotEntry},
     store::Gap,
     topology::Topology,
-    vnode::{oversized::is_unsendable, stateful::SlotId},
+    vnode::stateful::SlotId,
     worker_names,
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
@@ -33,8 +33,6 @@ use std::{
 
 /// Polling interval while nothing happens.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// The pause of a slot with a row that is too large to send. Each attempt makes the source read that row.
-const UNSENDABLE_PAUSE: Duration = Duration::from_secs(15);
 /// A move is aborted once its other node has been down this long.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 /// A step that has not taken effect after this long is proposed again.
@@ -108,7 +106,6 @@ impl Moving {
             self.began_empty.insert(partition);
         }
 
-        let pause = if outcome.as_ref().is_err_and(is_unsendable) { UNSENDABLE_PAUSE } else { LOOK_EVERY };
         let outcome = outcome.map_err(|failure| format!("slot {} of partition {}: {failure}", at.1, at.0));
         self.shared.env.worker(worker_names::OWNERSHIP_HANDOFF).report(&outcome);
         match outcome {
@@ -119,7 +116,7 @@ impl Moving {
                 }
             }
             Err(_) => {
-                self.rest_until.insert(at, self.shared.env.now() + pause);
+                self.rest_until.insert(at, self.shared.env.now() + LOOK_EVERY);
             }
         }
     }
@@ -287,7 +284,6 @@ pub async fn fetch_slot(shared: &Arc<Shared>, topology: &Arc<Topology>, at: At) 
     // Requests admitted under an older `ver` must be applied or refused before the comparison begins.
     shared.master.pass(partition, deadline()).await?;
     let services = shared.master.mergeable(topology);
-    let mut completeness = Ok(());
     for (number, of) in sources.iter().enumerate() {
         for (place, service) in services.iter().copied().enumerate() {
             let walk = Transfer {
@@ -303,20 +299,13 @@ pub async fn fetch_slot(shared: &Arc<Shared>, topology: &Arc<Topology>, at: At) 
                     of: sources.len() * services.len(),
                 },
             };
-            match walk.run().await {
-                Ok(_) => {}
-                Err(failure) if is_unsendable(&failure) => completeness = Err(failure),
-                Err(failure) => return Err(failure),
-            }
+            walk.run().await?;
         }
     }
     registers::fetch_slot(shared, topology, partition, at.1).await?;
 
     // The old owner deletes its rows after the switch, so a power failure here must not lose them.
     shared.master.pass(partition, deadline()).await?;
-
-    // After the switch, this node would report a key that it has skipped as absent.
-    completeness?;
 
     // This comes last, because commands wait from its end until the switch.
     stateful::fetch_slot(shared, topology, partition, at.1).await

@@ -2,6 +2,7 @@
 //! merges them into its own.
 
 use super::{
+    pieces::Pull,
     refill::{
         self,
         slice::{self, Copy, Slice, SliceRange},
@@ -17,7 +18,6 @@ use crate::{
     topology::Topology,
     vnode::{
         master::{absorb_body, core_message},
-        oversized,
         service::items_table,
     },
 };
@@ -82,7 +82,7 @@ pub struct Transfer<'a> {
 impl Transfer<'_> {
     /// Returns the number of rows fetched. Each slice is requested while the previous one is written.
     ///
-    /// A row that is too large to send is skipped. A move then [fails](oversized::unsendable), once it has the other rows.
+    /// Oversized rows come last, so that a failure of one holds up no other row.
     pub(crate) async fn run(&self) -> Result<u64, Failure> {
         self.run_noting_losses(&mut Vec::new()).await
     }
@@ -104,10 +104,10 @@ impl Transfer<'_> {
         let before = self.first.0.checked_sub(1).filter(|_| self.first != self.part.partition.first());
         let (mut begun, mut rows) = (env.now(), 0);
         let mut slice = self.ask(before.map(|position| (Position(position), Bytes::new())), lost).await?;
-        let mut is_incomplete = false;
+        let mut postponed = Vec::new();
         loop {
-            let Difference { copies, damaged, has_unsendable, next } = slice;
-            is_incomplete |= has_unsendable && matches!(self.why, TransferKind::Move { .. });
+            let Difference { copies, damaged, oversized, next } = slice;
+            postponed.extend(oversized);
             let next = next.filter(|(position, _)| *position <= self.last);
             rows += copies.len() as u64;
             self.count(&copies, next.as_ref());
@@ -119,7 +119,7 @@ impl Transfer<'_> {
             let Some(place) = next else {
                 absorbed.await?;
                 self.yield_to_clients(begun).await;
-                return if is_incomplete { Err(oversized::unsendable()) } else { Ok(rows) };
+                return Ok(rows + Box::pin(self.pull_oversized(postponed)).await?);
             };
             let worked = env.now() - begun;
             let _turn = self.turn().await;
@@ -128,6 +128,22 @@ impl Transfer<'_> {
             self.yield_to_clients(begun).await;
             begun = env.now();
         }
+    }
+
+    /// Fetches rows in pieces, and returns their number.
+    async fn pull_oversized(&self, rows: Vec<RowPlace>) -> Result<u64, Failure> {
+        let Self { shared, topology, from, own_slots, .. } = *self;
+        let pull = Pull { shared, topology, from, service: self.part.service, own_slots, why: self.flags() };
+        let count = |copy: &Copy| {
+            self.count(std::slice::from_ref(copy), None);
+            Ok(())
+        };
+
+        for place in &rows {
+            self.until_store_admits().await;
+            pull.run(place.clone(), count).await?;
+        }
+        Ok(rows.len() as u64)
     }
 
     /// While clients are active, waits until no other slot is being fetched. A slot that has lost its replica does not
@@ -144,6 +160,16 @@ impl Transfer<'_> {
         &**self.shared.store(self.shared.master.services[self.part.service].storage)
     }
 
+    async fn until_store_admits(&self) {
+        if let TransferKind::Move { .. } = self.why {
+            while self.store().admission() >= Admission::Full {
+                self.shared.env.sleep(FULL_PAUSE).await;
+            }
+        } else {
+            turn::comes(&self.shared.env, self.store()).await;
+        }
+    }
+
     /// Fetches the next slice once the store admits background work, and charges it to the transfer rate limit.
     async fn ask(
         &self,
@@ -151,20 +177,14 @@ impl Transfer<'_> {
         lost: &mut Vec<Range<RowKey>>,
     ) -> Result<Difference, Failure> {
         let (shared, topology, after) = (self.shared, self.topology, after.as_ref());
-        if let TransferKind::Move { .. } = self.why {
-            while self.store().admission() >= Admission::Full {
-                shared.env.sleep(FULL_PAUSE).await;
-            }
-        } else {
-            turn::comes(&shared.env, self.store()).await;
-        }
+        self.until_store_admits().await;
         let slice = if self.why == TransferKind::Refill {
             let Part { service, partition, slot } = self.part;
             let wanted = SliceRange { service, partition, first: self.first, last: self.last, slot };
             // A cursor before the range is redundant.
             let after = after.filter(|(position, _)| *position >= self.first);
-            let Slice { copies, next, lost: reported } =
-                slice::ask(shared, topology, self.from, wanted, after).await?;
+            let Slice { copies, oversized, next, lost: reported } =
+                slice::ask_with_flags(shared, topology, self.from, wanted, after, flags::HEEDFUL).await?;
             // An earlier release only gossips that it has lost something.
             let mut reported = reported.unwrap_or_else(|| {
                 let code = shared.master.services[service].code;
@@ -173,7 +193,7 @@ impl Transfer<'_> {
             });
             reported.retain(|keys| !lost.contains(keys));
             lost.extend(reported);
-            Difference { copies, damaged: Vec::new(), has_unsendable: false, next }
+            Difference { copies, damaged: Vec::new(), oversized, next }
         } else {
             compare::missing_here(shared, topology, self.from, self.part, (after, self.last)).await?
         };
@@ -219,16 +239,20 @@ impl Transfer<'_> {
         }
     }
 
+    fn flags(&self) -> u8 {
+        match self.why {
+            TransferKind::Refill => flags::KNOWN,
+            TransferKind::Exchange => 0,
+            TransferKind::Move { .. } => flags::LAZY,
+        }
+    }
+
     /// Merges replicas into the local rows.
     async fn absorb(&self, copies: Vec<Copy>) -> Result<(), Failure> {
         let lazy = matches!(self.why, TransferKind::Move { .. });
         let is_quiet = lazy && !self.shared.master.demand.is_high(self.shared.env.now());
         let at_once = if is_quiet { ABSORBED_WHILE_QUIET } else { ABSORBED_AT_ONCE };
-        let why = match self.why {
-            TransferKind::Refill => flags::KNOWN,
-            TransferKind::Exchange => 0,
-            TransferKind::Move { .. } => flags::LAZY,
-        };
+        let why = self.flags();
         let absorb = |copy| absorb(self.shared, self.topology, self.part, self.own_slots, copy, why);
         stream::iter(copies).map(Ok).try_for_each_concurrent(at_once, absorb).await
     }

@@ -1,8 +1,8 @@
 //! Oversized rows: those that merges of concurrent writes have made larger than any one write may be.
 //!
-//! A merge is never refused, so a row has no bound of its own. Up to [`MERGED_ITEM_BYTES_MAX`] it travels like any other.
-//! A larger one stays where it is, and pages and slices leave it out, so that it holds up no other row
-//! (docs/internals/request-handling.md).
+//! A merge is never refused, so a row has no bound of its own. Replicas transfer such a row in
+//! [pieces](crate::handoff::pieces). Reads, backups and links carry it in one frame, up to [`MERGED_ITEM_BYTES_MAX`], and leave
+//! a larger one out, so that it holds up no other row (docs/internals/request-handling.md).
 //!
 //! Only a row's lane records its size. A scan could otherwise record a row that has shrunk since it was read.
 
@@ -12,7 +12,7 @@ use super::{
     master::VnodeMaster,
 };
 use crate::{
-    limits::{DEADLINE_MAX, ITEM_BYTES_MAX, MERGED_ITEM_BYTES_MAX},
+    limits::{DEADLINE_MAX, MERGED_ITEM_BYTES_MAX},
     reply::{Failure, FailureCode, ReplyTo},
     ring::Partition,
     store::RowKey,
@@ -43,18 +43,26 @@ pub fn is_unsendable(failure: &Failure) -> bool {
 
 /// The oversized rows that a node has met since it started, with their sizes.
 pub struct OversizedRows {
+    ordinary_bytes_max: usize,
     sendable_bytes_max: usize,
     rows: Mutex<BTreeMap<RowKey, usize>>,
 }
 
 impl OversizedRows {
-    /// Creates the record of a node whose longest frame has `frame_bytes_max`.
-    pub fn new(frame_bytes_max: usize) -> Self {
-        Self { sendable_bytes_max: frame_bytes_max - ACCOMPANYING_BYTES, rows: Mutex::default() }
+    /// Creates the record of a node whose largest write has `item_bytes_max`, and whose longest frame has `frame_bytes_max`.
+    pub fn new(item_bytes_max: usize, frame_bytes_max: usize) -> Self {
+        let sendable_bytes_max = frame_bytes_max - ACCOMPANYING_BYTES;
+        let ordinary_bytes_max = item_bytes_max.min(sendable_bytes_max);
+        Self { ordinary_bytes_max, sendable_bytes_max, rows: Mutex::default() }
+    }
+
+    /// Returns the size of the largest item that is not oversized.
+    pub(crate) fn ordinary_bytes_max(&self) -> usize {
+        self.ordinary_bytes_max
     }
 
     pub(crate) fn is_oversized(&self, bytes: usize) -> bool {
-        bytes > ITEM_BYTES_MAX || !self.is_sendable(bytes)
+        bytes > self.ordinary_bytes_max
     }
 
     /// Returns whether an item of this size fits into a page or a slice.

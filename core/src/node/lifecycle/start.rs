@@ -93,6 +93,7 @@ pub struct Builder {
     formers: Vec<ErasedService>,
     upgrade_after: Duration,
     store_options: StoreOptions,
+    item_bytes_max: usize,
     frame_bytes_max: usize,
     audits_deltas: bool,
     pub(crate) audits_vnodes: bool,
@@ -185,6 +186,7 @@ impl Cluster {
             formers: Vec::new(),
             upgrade_after: UPGRADE_AFTER,
             store_options: StoreOptions::default(),
+            item_bytes_max: crate::request::ITEM_BYTES_MAX,
             frame_bytes_max: LONG_FRAME_BYTES_MAX,
             audits_deltas: false,
             audits_vnodes: false,
@@ -261,6 +263,15 @@ impl Builder {
     #[must_use]
     pub fn limit_frames(mut self, bytes_max: usize) -> Self {
         self.frame_bytes_max = bytes_max;
+        self
+    }
+
+    /// Lowers the size above which a row counts as oversized, and travels in pieces of that size. It refuses no write.
+    #[cfg(feature = "testing")]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn oversized_above(mut self, item_bytes_max: usize) -> Self {
+        self.item_bytes_max = item_bytes_max;
         self
     }
 
@@ -357,6 +368,7 @@ impl Builder {
             formers,
             upgrade_after,
             store_options,
+            item_bytes_max,
             frame_bytes_max,
             audits_deltas,
             audits_vnodes,
@@ -454,7 +466,7 @@ impl Builder {
                 audience: Arc::default(),
                 followers: Arc::default(),
                 marks: Arc::new(Marks::new(durable.clone())),
-                oversized: Arc::new(OversizedRows::new(frame_bytes_max)),
+                oversized: Arc::new(OversizedRows::new(item_bytes_max, frame_bytes_max)),
                 acceptors,
                 audits_vnodes,
                 deferred: Arc::default(),

@@ -17,7 +17,7 @@ use crate::{
     dispatch::{AskClock, write_batches},
     feed::request,
     gc::tombstones,
-    handoff::{hinted::batch, load, refill::slice},
+    handoff::{hinted::batch, load, pieces, refill::slice},
     liveness::{self, Ack, AckFor, Ping, PingFor},
     membership::{
         forming::JoinRequest,
@@ -325,7 +325,10 @@ fn anti_entropy(table: &mut ServiceTable) {
         split::serve(&request.shared, request.service, &request.head, request.body).await
     });
     table.spawned(core_message::COMPARE, "compare-serve", |request| async move {
-        let ServiceRequest { shared, topology, service, head, body, .. } = request;
+        let ServiceRequest { shared, topology, service, from, head, body, deadline, .. } = request;
+        if pieces::is_request(&body) {
+            return Box::pin(pieces::serve(&shared, &topology, service, from, &head, body, deadline)).await;
+        }
         compare::serve(&shared, &topology, service, &head, body).await
     });
 }

@@ -37,8 +37,7 @@ fn finding(node: &str, key: &OversizedKey) -> Finding {
         false => Finding::new(
             (Critical, "key-unsendable"),
             what,
-            "It is too large to be sent between nodes. Only its owners can read it; backups, repairs and links skip it; and its \
-             slots can't finish a move.",
+            "It is too large for one message between nodes. Only its owners can read it, and backups and links skip it.",
             format!("send the request to {node}, and {remedy}"),
         ),
     }

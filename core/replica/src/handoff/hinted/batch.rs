@@ -3,7 +3,7 @@
 //!
 //! Each node is served independently, so a slow one delays no other. Three kinds of hints are delivered one by one
 //! instead: those for a moving slot, which two nodes must receive; those whose item can't be read locally; and those whose
-//! item is oversized, and may not fit into the receiver's frames.
+//! item is oversized, and travels in pieces.
 
 use super::{AWAITED_WALK_PERIOD, DELIVERIES_MAX, Hint, HintWalk, delivery_timeout};
 use crate::{

@@ -368,7 +368,7 @@ impl HintWalk {
         lacking.retain(|owner| !holds(held, owner, copy.digest));
         if !self.holds_registers() {
             for owner in lacking {
-                if self.push(partition, owner, &at, &copy).await.is_none() {
+                if !self.push(partition, owner, &at, &copy).await {
                     return false;
                 }
             }

@@ -4,12 +4,13 @@
 //! whose n_val is greater than that slot are returned.
 //!
 //! With the tag [`WITH_LOSSES`], the reply also names the keys that the source has lost, can't read or can't send.
+//! With [`flags::HEEDFUL`], it only names the oversized rows, as a comparison does.
 //!
 //! A rebuild can't use the message of [`compare`](crate::anti_entropy::compare): a node that has lost rows has no
 //! trustworthy digests, a source that has lost rows itself must still respond, and earlier releases send this message.
 
 use crate::{
-    anti_entropy::compare::Source,
+    anti_entropy::compare::{RowPlace, Source},
     dispatch::{Outgoing, Shared},
     reply::{Failure, FailureCode, Outcome},
     ring::Partition,
@@ -24,7 +25,10 @@ use crate::{
     },
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use rondel_proto::{frame::Head, id::Position};
+use rondel_proto::{
+    frame::{Head, flags},
+    id::Position,
+};
 use std::{ops::Range, sync::Arc, time::Duration};
 
 /// Maximum rows and bytes in one slice.
@@ -58,6 +62,8 @@ pub struct Copy {
 
 pub struct Slice {
     pub copies: Vec<Copy>,
+    /// The oversized rows, if the source was asked only to name them.
+    pub(crate) oversized: Vec<RowPlace>,
     /// Where the next slice starts; `None` at the end.
     pub next: Option<(Position, Bytes)>,
     /// The keys that the source has lost in the whole range, and its corrupt rows in this slice. `None` if the source
@@ -73,6 +79,17 @@ pub async fn ask(
     wanted: SliceRange,
     after: Option<&(Position, Bytes)>,
 ) -> Result<Slice, Failure> {
+    ask_with_flags(shared, topology, of, wanted, after, 0).await
+}
+
+pub(in crate::handoff) async fn ask_with_flags(
+    shared: &Arc<Shared>,
+    topology: &Topology,
+    of: Source,
+    wanted: SliceRange,
+    after: Option<&RowPlace>,
+    flags: u8,
+) -> Result<Slice, Failure> {
     let mut body = BytesMut::with_capacity(HEAD_BYTES + 1);
     body.put_u8(u8::from(after.is_some()));
     body.put_u64_le(after.map_or(0, |(position, _)| position.0));
@@ -81,6 +98,7 @@ pub async fn ask(
     body.put_u8(wanted.slot);
     body.put_u8(WITH_LOSSES);
     let head = Head {
+        flags,
         slots: of.slots,
         ver: topology.ver(wanted.partition),
         position: wanted.partition.first(),
@@ -133,14 +151,20 @@ pub async fn serve(
         lost.extend(lost_before);
     }
 
+    let may_name = head.flags & flags::HEEDFUL != 0;
     let mut items = Vec::new();
+    let mut oversized = Vec::new();
     for (at, bytes) in &slice.rows {
         let mut is_intact = false;
         if let Ok(Row { tag, n_val, body: Body::Item(item), .. }) = of.row(at, bytes, false)
-            && shared.master.check_size(service, partition, at, item.len())
+            && (shared.master.check_size(service, partition, at, item.len()) || may_name)
         {
             is_intact = !tag.is_partial();
-            items.extend((n_val > slot).then_some((at, n_val, item)));
+            if may_name && shared.master.oversized().is_oversized(item.len()) {
+                oversized.extend((n_val > slot).then_some(at));
+            } else {
+                items.extend((n_val > slot).then_some((at, n_val, item)));
+            }
         }
         if !is_intact {
             lost.push(at.clone()..at.successor());
@@ -157,6 +181,7 @@ pub async fn serve(
     for (at, n_val, item) in items {
         put_copy(&mut out, at, n_val, &item);
     }
+    oversized.into_iter().for_each(|at| put_name(&mut out, at));
     Ok(out.freeze())
 }
 
@@ -196,6 +221,11 @@ pub(crate) fn put_copy(out: &mut BytesMut, at: &RowKey, n_val: u8, item: &[u8]) 
     out.put_slice(item);
 }
 
+/// Names an oversized row, as a copy with an `n_val` of 0 and no item.
+pub(crate) fn put_name(out: &mut BytesMut, at: &RowKey) {
+    put_copy(out, at, 0, &[]);
+}
+
 pub(crate) fn put_place(out: &mut BytesMut, position: Position, key: &[u8]) {
     out.put_u64_le(position.0);
     out.put_u16_le(u16::try_from(key.len()).expect("keys are bounded where they enter"));
@@ -210,11 +240,8 @@ fn parse(mut body: Bytes) -> Result<Slice, Failure> {
     };
     let end = body.try_get_u8().map_err(|_| bad())? != 0;
     let reached = take_place(&mut body).ok_or_else(bad)?;
-    let mut copies = Vec::new();
-    while !body.is_empty() {
-        copies.push(take_copy(&mut body).ok_or_else(bad)?);
-    }
-    Ok(Slice { copies, next: (!end).then_some(reached), lost })
+    let (copies, oversized) = take_copies(body).ok_or_else(bad)?;
+    Ok(Slice { copies, oversized, next: (!end).then_some(reached), lost })
 }
 
 pub(crate) fn take_place(body: &mut Bytes) -> Option<(Position, Bytes)> {
@@ -225,7 +252,20 @@ pub(crate) fn take_place(body: &mut Bytes) -> Option<(Position, Bytes)> {
     Some((position, Bytes::copy_from_slice(&key)))
 }
 
-pub(crate) fn take_copy(body: &mut Bytes) -> Option<Copy> {
+/// Decodes the rest of a slice: its copies, and the rows that it only [names](put_name).
+pub(crate) fn take_copies(mut body: Bytes) -> Option<(Vec<Copy>, Vec<RowPlace>)> {
+    let mut copies = Vec::new();
+    let mut named = Vec::new();
+    while !body.is_empty() {
+        match take_copy(&mut body)? {
+            Copy { position, key, n: 0, .. } => named.push((position, key)),
+            copy => copies.push(copy),
+        }
+    }
+    Some((copies, named))
+}
+
+fn take_copy(body: &mut Bytes) -> Option<Copy> {
     let (position, key) = take_place(body)?;
     let n = body.try_get_u8().ok()?;
     let item_len = usize::try_from(body.try_get_u32_le().ok()?).ok()?;

@@ -6,11 +6,14 @@ use futures_util::future::{join, join_all};
 use rondel_core::{
     node::Builder,
     proto::frame::FRAME_BYTES_MAX,
-    ring::{Phase, position_of},
+    ring::position_of,
+    store::row::{Body, Row},
     testing::{RowKind, Shape, Sim, TestCluster},
 };
 use rondel_dt::Key;
-use rondel_kv::{Content, GetOptions, PutOptions, Restored};
+use rondel_kv::{Bucket, Content, GetOptions, PropsChange, PutOptions, Restored};
+use rondel_server::{copies, services::ServiceRegistry};
+use serde_json::json;
 
 /// With this limit, items of over 256 KiB are too large for pages and slices.
 const LOW_FRAME_BYTES_MAX: usize = (4 << 20) + (256 << 10);
@@ -72,7 +75,7 @@ fn a_key_that_no_frame_carries_is_skipped_and_named_by_backups_and_replaced_thro
 }
 
 #[test]
-fn a_crdt_that_is_too_large_to_send_stops_no_other_key_on_a_link_or_in_a_move() {
+fn a_crdt_that_no_frame_carries_stops_no_other_key_on_a_link_and_moves_with_its_slot() {
     with_east_and_west(2, with_low_limit, async |east, west| {
         let set = || Key::new("default", "sets", "k").unwrap();
         let [one, other] = [Node::of(east, 0).await, Node::of(east, 1).await];
@@ -99,16 +102,116 @@ fn a_crdt_that_is_too_large_to_send_stops_no_other_key_on_a_link_or_in_a_move() 
 
         east.join(2).await;
         east.commit().await.unwrap();
-        east.control().sleep(SETTLE).await;
-        assert_eq!(items_on(east, 2).await, 2 * SMALL_KEYS);
-        let slots = one.cluster.ring().unwrap().partitions.concat();
-        let moving = Vec::from_iter(slots.iter().filter_map(|slot| slot.next.map(|_| slot.phase)));
-        assert_eq!(moving, [Phase::Dual], "after a switch, the new owner would report the key as absent");
-
-        let (_, seen) = one.dt.set(set()).elements().await.unwrap();
-        one.dt.set(set()).remove([vec![0; 200 << 10]], &seen).await.unwrap();
         east.settle().await.unwrap();
         assert_eq!(items_on(east, 2).await, 2 * SMALL_KEYS + 1);
+        assert_eq!(oversized_keys(&Node::of(east, 2).await), [false]);
+    });
+}
+
+#[test]
+fn a_key_that_no_frame_carries_is_rebuilt_and_its_owners_can_all_leave() {
+    with_east_and_west(3, with_low_limit, async |east, _| {
+        let siblings = put_siblings(east, [0, 1], LOW_FRAME_BYTES_MAX / 2).await;
+        let whole = item_on(east, 0).await;
+
+        let rows = east.rows(2).await.unwrap();
+        east.stop(2).await;
+        assert!(east.corrupt_block(2, &rows[0], 8));
+        east.start(2);
+        east.control().sleep(SETTLE).await;
+        east.settle().await.unwrap();
+        assert!(item_on(east, 2).await == whole);
+
+        east.rejoin(2).await;
+        east.settle().await.unwrap();
+        assert!(item_on(east, 2).await == whole);
+
+        for node in 0..3 {
+            east.join(3 + node).await;
+            east.leave(node).await.unwrap();
+            east.left(node).await;
+        }
+        east.settle().await.unwrap();
+        assert!(Node::on(east.node(5).await).values("b", "k").await == siblings);
+    });
+}
+
+#[test]
+fn a_key_that_no_frame_carries_gets_a_further_replica_when_n_val_is_raised() {
+    with_east_and_west(3, with_low_limit, async |east, _| {
+        for index in 0..3 {
+            let node = Node::of(east, index).await;
+            let registry = ServiceRegistry::new(&node.cluster, node.kv.clone());
+            node.cluster.env().worker("n-val-change").spawn(registry, copies::run_with_registry);
+        }
+
+        // The third replica is neither written nor hinted, so only anti-entropy can bring it.
+        let node = Node::of(east, 0).await;
+        node.set_props("b", "n_val", "2").await;
+        east.control().sleep(6 * SETTLE).await;
+        let owners = east.owners_of(position_of(&[b"default", b"b", b"k"]));
+        put_siblings(east, [owners[0], owners[1]], LOW_FRAME_BYTES_MAX / 2).await;
+        assert_eq!(items_on(east, owners[2]).await, 0);
+
+        node.set_props("b", "n_val", "3").await;
+        east.control().sleep(6 * SETTLE).await;
+        assert!(item_on(east, owners[2]).await == item_on(east, owners[0]).await);
+    });
+}
+
+#[test]
+fn a_fallback_delivers_a_hint_that_no_frame_carries_and_leaves() {
+    with_east_and_west(4, with_low_limit, async |east, _| {
+        let position = position_of(&[b"default", b"b", b"k"]);
+        let owners = east.owners_of(position);
+        let fallback = east.outsiders_of(position)[0];
+        east.kill(owners[2]);
+        east.control().sleep(SETTLE).await;
+        put_concurrently(east, [owners[0], owners[1]], LOW_FRAME_BYTES_MAX / 2).await;
+        east.control().sleep(SETTLE).await;
+        assert_eq!(oversized_keys(&Node::on(east.node(fallback).await)), [false]);
+
+        east.start(owners[2]);
+        east.settle().await.unwrap();
+        assert_eq!(items_on(east, fallback).await, 0);
+        assert!(item_on(east, owners[2]).await == item_on(east, owners[0]).await);
+
+        east.leave(fallback).await.unwrap();
+        east.left(fallback).await;
+    });
+}
+
+#[test]
+fn a_placed_group_that_exceeds_a_frame_is_moved_backed_up_and_linked() {
+    const VALUE_BYTES: usize = 100 << 10;
+    const KEYS: usize = LOW_FRAME_BYTES_MAX / VALUE_BYTES + 2;
+
+    with_east_and_west(1, with_low_limit, async |east, west| {
+        // Each cluster has every second key, so that both page through rows of their own.
+        let group = Bucket::typed("placed", "group").unwrap();
+        for (side, cluster) in [east, west].into_iter().enumerate() {
+            let node = Node::of(cluster, 0).await;
+            let props = PropsChange::from_json(&json!({ "placement": "bucket" })).unwrap();
+            node.kv.buckets().create_type(group.kind(), &props).await.unwrap();
+            node.kv.buckets().activate_type(group.kind()).await.unwrap();
+
+            for number in 0..KEYS {
+                let key = format!("{number:02}-{side}");
+                let content = Content { value: vec![0; VALUE_BYTES], ..Content::text("") };
+                node.kv.put(&group, Some(key.as_bytes()), content, PutOptions::default()).await.unwrap();
+            }
+        }
+
+        east.join(1).await;
+        east.commit().await.unwrap();
+        east.settle().await.unwrap();
+        assert_eq!(items_on(east, 1).await, KEYS);
+        for node in [Node::of(east, 0).await, Node::of(east, 1).await] {
+            assert_eq!(all(&mut node.backups.rows(0)).await.len(), KEYS);
+        }
+
+        link(east, west).await;
+        assert_eq!([items_on(east, 0).await, items_on(west, west.nodes()[0]).await], [2 * KEYS; 2]);
     });
 }
 
@@ -135,8 +238,14 @@ fn with_east_and_west(
     assert_eq!(sim.panicked_work(), 0);
 }
 
-/// Writes `b/k` through two owners at once, so that neither sees the other's value.
 async fn put_siblings(cluster: &TestCluster, owners: [u32; 2], bytes: usize) -> [Bytes; 2] {
+    let values = put_concurrently(cluster, owners, bytes).await;
+    cluster.settle().await.unwrap();
+    values
+}
+
+/// Writes `b/k` through two owners at once, so that neither sees the other's value.
+async fn put_concurrently(cluster: &TestCluster, owners: [u32; 2], bytes: usize) -> [Bytes; 2] {
     let values = [0, 1].map(|byte| Bytes::from(vec![byte; bytes]));
     let put = async |(owner, value): (u32, &Bytes)| {
         let node = Node::on(cluster.node(owner).await);
@@ -144,7 +253,6 @@ async fn put_siblings(cluster: &TestCluster, owners: [u32; 2], bytes: usize) -> 
         node.kv.put(&bucket("b"), Some(b"k"), content, PutOptions::default()).await.unwrap();
     };
     join_all(owners.into_iter().zip(&values).map(put)).await;
-    cluster.settle().await.unwrap();
     values
 }
 
@@ -162,4 +270,16 @@ fn oversized_keys(node: &Node) -> Vec<bool> {
 async fn items_on(cluster: &TestCluster, node: u32) -> usize {
     let rows = cluster.rows(node).await.unwrap();
     rows.iter().filter(|row| matches!(row.kind, RowKind::Item { .. })).count()
+}
+
+/// Returns the only item that a node stores.
+async fn item_on(cluster: &TestCluster, node: u32) -> Bytes {
+    let rows = cluster.rows(node).await.unwrap();
+    let items = rows.into_iter().filter_map(|stored| match stored.kind {
+        RowKind::Item { row: Ok(Row { body: Body::Item(item), .. }), .. } => Some(item),
+        _ => None,
+    });
+    let items = Vec::from_iter(items);
+    assert_eq!(items.len(), 1, "on node {node}");
+    items[0].clone()
 }
