@@ -189,6 +189,7 @@ impl Driver {
             Finale::Folding => Box::pin(self.check_folding()).await,
             Finale::RewindAll => Box::pin(self.check_rewinds(chains.ok_or("the run has no backups")?)).await,
             Finale::Flood => Box::pin(self.flood()).await,
+            Finale::LoseSoleReplicas => Box::pin(self.lose_sole_replicas()).await,
         }
     }
 

@@ -32,6 +32,7 @@ mod node;
 mod overload;
 mod recovery;
 mod site;
+mod sole_replicas;
 mod swarm;
 mod tables;
 mod tasks;

@@ -73,6 +73,7 @@ impl Node {
             Focus::Registers(_) => builder.register::<Cell>(),
             Focus::Vnodes(_) => vnodes::add_services(builder),
         };
+        let builder = builder.oversized_above(scenario.swarm.knobs.get(Knob::ObjectBytes) as usize);
         scenario.swarm.data.iter().fold(builder, |builder, data| match data {
             DataKind::Vnodes => vnodes::add_services(builder),
             DataKind::Groups => builder.service::<Groups>(run.groups.clone()),

@@ -49,7 +49,7 @@ impl Driver {
         self.control.sleep(DETECTION).await;
         let operator = self.site.node(stale).await?;
         self.site.ledger().bank.has_accepted_loss = true;
-        self.remove_by_force(&operator, lost_ids).await?;
+        self.remove_by_force(&operator, &lost_ids).await?;
         self.read_everything(&[stale], AFTER_LOSS).await?;
         eventually(&self.control, async || operator.s3().sweep(false).await.map_err(failed("a sweep")))
             .await?;
@@ -67,7 +67,11 @@ impl Driver {
         if nodes.len() < 5 { self.commit().await } else { Ok(()) }
     }
 
-    async fn remove_by_force(&mut self, operator: &Node, lost: [NodeId; 2]) -> CheckResult {
+    pub(in crate::sim::combined) async fn remove_by_force(
+        &mut self,
+        operator: &Node,
+        lost: &[NodeId],
+    ) -> CheckResult {
         let cluster = &operator.cluster;
         let voters = cluster.members().borrow().voters.clone();
         if lost.iter().filter(|node| voters.contains(node)).count() * 2 > voters.len() {
@@ -76,7 +80,7 @@ impl Driver {
             cluster.operator().confirm_voters().await.map_err(failed("confirming the voters"))?;
         }
 
-        for node in lost {
+        for &node in lost {
             let stage = async || {
                 cluster
                     .operator()

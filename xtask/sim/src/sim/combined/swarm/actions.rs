@@ -59,6 +59,8 @@ pub(crate) enum Finale {
     RewindAll,
     /// Clients write more than the network carries.
     Flood,
+    /// A node is removed by force with the only replicas of some keys.
+    LoseSoleReplicas,
 }
 
 /// What an action takes from the cluster. Only the [`budget`](super::budget) decides what follows from that.
@@ -260,6 +262,7 @@ pub(super) static ACTIONS: &[Action] = {
         finale("folding", Finale::Folding),
         finale("rewind-all", Finale::RewindAll).needs(&[DataKind::Backups]),
         finale("flood", Finale::Flood),
+        finale("lose-sole-replicas", Finale::LoseSoleReplicas),
     ]
 };
 

@@ -173,6 +173,10 @@ impl SwarmPlan {
                 "an episode that changes the cluster permanently is the last",
             ),
             (self.finales().all(allows_finale), "each finale has the data that it needs"),
+            (
+                self.finales().skip_while(|it| *it != Finale::LoseSoleReplicas).count() <= 1,
+                "a finale that removes a node is the last",
+            ),
         ]
     }
 

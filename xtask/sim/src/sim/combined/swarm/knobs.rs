@@ -31,7 +31,7 @@ pub(crate) enum Knob {
     ShortGrace,
     /// The limit on an object's siblings.
     Siblings,
-    /// The limit on an object's size. A value then has a third of it.
+    /// The limit on an object's size. A value then has a third of it, and a row that merges beyond it is oversized.
     ObjectBytes,
     /// Whether a few objects have over 1 MiB.
     LargeValues,
