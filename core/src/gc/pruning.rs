@@ -177,9 +177,11 @@ impl Forgetting {
             // An actor that has written since keeps its entry.
             let mut agreed = self.items.get_mut(at).and_then(Option::as_mut);
             if let Some(agreed) = &mut agreed {
+                // A map can have a hundred thousand resets.
+                let current = BTreeSet::from_iter(&history);
                 agreed
                     .history
-                    .retain(|dot| agreed.ver == pass.topology.ver(partition) && history.contains(dot));
+                    .retain(|dot| agreed.ver == pass.topology.ver(partition) && current.contains(dot));
             }
 
             let about = |history| Remembered { at: at.clone(), n, history };
