@@ -53,6 +53,18 @@ fn a_change_names_the_member_that_is_down_and_a_wait_for_it_times_out() {
 }
 
 #[test]
+fn a_node_without_a_majority_does_not_deny_that_a_quota_exists() {
+    let dev = Dev::start(3);
+    let address = dev.address("node1", "admin");
+    let remove = || rondel(["quota", "remove", "--bucket", "b", "--admin", &address]);
+    remove().warns(&["there is no such quota"]);
+
+    dev.steer("kill", "node2").ok();
+    dev.steer("kill", "node3").ok();
+    remove().fails(5, &[]);
+}
+
+#[test]
 fn a_long_request_times_out_and_says_what_it_has_waited_for() {
     // The kernel accepts connections, and nobody answers them.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -7,7 +7,14 @@ use crate::{
 };
 use rondel_core::{consensus::PropertySet, node::PropertySets};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 /// What a quota applies to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,6 +97,21 @@ impl Access {
         }
         let set = PropertySet::new(1, serde_json::to_vec(&quota).expect("numbers become JSON"));
         self.0.properties.change(&of.set_name(), |_| Ok(is_set.then(|| set.clone()))).await
+    }
+
+    /// Removes a quota, and returns whether the cluster had it. This node's own state may be outdated.
+    ///
+    /// # Errors
+    /// [`AccessError`] if no majority has confirmed the removal.
+    pub async fn remove_quota(&self, of: &Limited) -> Result<bool, AccessError> {
+        let existed = AtomicBool::new(false);
+        let to = |held: Option<&PropertySet>| {
+            existed.fetch_or(held.is_some(), Ordering::Relaxed);
+            Ok::<_, AccessError>(None)
+        };
+
+        self.0.properties.change(&of.set_name(), to).await?;
+        Ok(existed.into_inner())
     }
 
     /// Removes the quota of a name that no user has.

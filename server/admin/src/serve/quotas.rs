@@ -140,28 +140,35 @@ async fn set(State(node): State<Node>, wanted: Result<Json<Quota>, JsonRejection
         return Err(bad("requests and bandwidth are limited by user", "name a user, or `guest`"));
     }
     let quota = rondel_access::Quota { bytes, objects, requests, bandwidth };
-    let is_removal = quota == rondel_access::Quota::default();
+    // An earlier release may have stored a quota for a type that does not exist, so a removal skips the checks.
+    if quota == rondel_access::Quota::default() {
+        return remove(&node, &of).await;
+    }
+
     let before = node.access()?.quotas().get(&of).copied();
-    match (&of, before) {
-        (_, None) if is_removal => {
-            return Err(ErrorResponse {
-                status: StatusCode::NOT_FOUND,
-                message: "there is no such quota".into(),
-                advice: "`rondel quota list` shows all quotas",
-            });
-        }
-        // An earlier release may have stored a quota for a type that does not exist.
-        _ if is_removal => {}
-        (Limited::On(Target::Type(kind)), _) => check_type(&node.node, kind)?,
-        (Limited::On(Target::Bucket(bucket)), _) => check_type(&node.node, bucket.kind())?,
-        (Limited::On(Target::Any) | Limited::User(_), _) => {}
+    match &of {
+        Limited::On(Target::Type(kind)) => check_type(&node.node, kind)?,
+        Limited::On(Target::Bucket(bucket)) => check_type(&node.node, bucket.kind())?,
+        Limited::On(Target::Any) | Limited::User(_) => {}
     }
     node.access()?.set_quota(&of, quota).await?;
-    let lifted = before.filter(|_| !is_removal).map(|before| lifted(before, quota)).unwrap_or_default();
+    let lifted = before.map(|before| lifted(before, quota)).unwrap_or_default();
 
     let restricts = !before.is_some_and(|before| only_loosens(before, quota));
     let caveats = lifted.iter().map(|limit| format!("the earlier limit on {limit} is lifted"));
     Ok(Confirmation::new(restricts).with_caveats(caveats).of(json!({ "lifted": lifted })))
+}
+
+async fn remove(node: &Node, of: &Limited) -> ConfirmedAnswer<Value> {
+    let existed = node.access()?.remove_quota(of).await?;
+    if !existed {
+        return Err(ErrorResponse {
+            status: StatusCode::NOT_FOUND,
+            message: "there is no such quota".into(),
+            advice: "`rondel quota list` shows all quotas",
+        });
+    }
+    Ok(Confirmation::new(false).of(json!({ "lifted": [] })))
 }
 
 /// Whether `after` raises or lifts a limit of `before`, and lowers or adds none.
