@@ -3,7 +3,7 @@
 use crate::{
     alerts::Prometheus,
     data_dir::{corrupt_beyond_repair, flip_in, logs},
-    harness::{Dev, Ended, finds, json, rondel},
+    harness::{Dev, Ended, eventually, finds, json, rondel},
 };
 use serde_json::Value;
 use std::{
@@ -176,6 +176,26 @@ fn a_full_merge_removes_a_deleted_value_from_the_nodes_that_it_names() {
     assert_eq!(of_survivor.out, "node1: merged\n");
     of_survivor.fails(5, &["deleted values stay on node2"]);
     rondel(["store", "merge", "--dir", dev.dir().to_str().unwrap()]).fails(5, &["node2"]);
+}
+
+#[test]
+fn a_full_merge_waits_for_the_deletes_that_a_node_has_missed_or_fails() {
+    const SECRET: &str = "q7Zx1Lw9Vb3Nk5Ty8Hd2Rm6Gc4Jp0Fs";
+    let dev = Dev::start(3);
+    let holds_secret = || has_text(&dev.data("node3").join("store"), SECRET);
+    let merge = || rondel(["store", "merge", "--admin", &dev.address("node3", "admin")]);
+    dev.kv(&["put", "b", "secret", SECRET, "--w", "all", "--dw", "all"]).ok();
+    dev.steer("kill", "node3").ok();
+    dev.kv_at("node1", &["delete", "b", "secret"]).ok();
+    dev.steer("start", "node3").ok();
+
+    assert_eq!(merge().warns(&["deleted values stay on node1, node2"]), "node3: merged\n");
+    assert!(!holds_secret());
+
+    dev.steer("kill", "node1").ok();
+    dev.steer("kill", "node2").ok();
+    let cut_off = eventually("a failed merge", || Some(merge()).filter(|it| it.err.contains("may remain")));
+    cut_off.fails(5, &["deleted values may remain on node3"]);
 }
 
 fn has_text(path: &Path, text: &str) -> bool {

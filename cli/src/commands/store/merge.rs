@@ -1,5 +1,6 @@
 //! `rondel store merge`: runs a full merge on running nodes, which removes deleted values from their disks.
 
+use super::missed_deletes;
 use crate::{
     admin_client,
     commands::{cluster, times, wait::Wait},
@@ -56,9 +57,14 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
         };
         let mut errors: Vec<_> = options.hosts.stopped()?.into_iter().map(not_running).collect();
 
+        let hosts = options.hosts.resolve()?;
+        let mut wait = Wait::begin(options.timeout, "rondel doctor", output);
+        let lagging = missed_deletes::find(&hosts, (!options.no_wait).then_some(&mut wait)).await?;
+        errors.extend(lagging);
+
         // By name, because two addresses may lead to one node.
         let mut started = BTreeMap::new();
-        for host in options.hosts.resolve()? {
+        for host in hosts {
             match decode(&host, admin_client::post(&host, PATH, &json!({})).await) {
                 Ok(merge) => _ = started.insert(merge.node.clone(), (host, merge)),
                 Err(error) => errors.push(error),
@@ -68,7 +74,6 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
             warn_of_other_members(&options.hosts, |name| started.contains_key(name), output).await;
         }
 
-        let wait = Wait::begin(options.timeout, "rondel doctor", output);
         let mut nodes = Vec::new();
         for (host, merge) in started.into_values() {
             let outcome =
@@ -149,8 +154,8 @@ fn check_all_answered(mut errors: Vec<anyhow::Error>) -> anyhow::Result<()> {
     let messages: Vec<_> = errors.iter().map(message).collect();
     Err(failure_of(
         errors.first().map_or(Kind::Unavailable, kind),
-        format!("not every node has merged: {}", messages.join("; ")),
-        "check the admin listeners that --admin names, and run the command again",
+        format!("not every node has removed its deleted values: {}", messages.join("; ")),
+        "check `rondel status` and the admin listeners that --admin names, and run the command again",
     ))
 }
 

@@ -3,6 +3,7 @@
 mod accept_loss;
 mod log;
 mod merge;
+mod missed_deletes;
 mod verify;
 
 use crate::{failure::Advise, output::Output, rt};
