@@ -14,7 +14,7 @@
 //!
 //! 1. `ring/partition.rs` and `ring/placement.rs`: the partitions, and the owners of their replica slots.
 //! 2. `ring/preference_list.rs`: the owners and fallbacks that a request uses.
-//! 3. `quorum/`: the counting of replies for N, R and W.
+//! 3. `quorum/`: the counting of replies for N, R and W. `routing/`: the choice of a coordinator.
 //! 4. `causal/`: version vectors, siblings and the hybrid logical clock.
 //! 5. `ring/claim/`: which slots move when members change.
 //! 6. `caspaxos/`: the acceptor and proposer of linearizable registers.
@@ -28,6 +28,8 @@ pub mod causal;
 #[doc(hidden)]
 pub mod quorum;
 pub mod ring;
+#[doc(hidden)]
+pub mod routing;
 pub mod staleness;
 
 use rondel_env as env;

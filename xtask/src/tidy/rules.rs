@@ -10,12 +10,13 @@ use std::path::{Path, PathBuf};
 const LINES_MAX: usize = 700;
 
 /// The pure modules (I1): they take time and randomness as arguments, and do no I/O.
-const PURE: [&str; 14] = [
+const PURE: [&str; 15] = [
     "core/ring/src/caspaxos",
     "core/ring/src/ring",
     "core/ring/src/causal",
     "core/membership/src/cluster_time",
     "core/ring/src/quorum",
+    "core/ring/src/routing",
     "core/membership/src/consensus",
     "core/ring/src/staleness",
     "core/membership/src/liveness",
