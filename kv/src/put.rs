@@ -165,7 +165,8 @@ impl Client {
             siblings_max: self.config.limits.siblings_max,
             object_bytes_max,
         };
-        let request = self.service.update(row, put).options(options).bulk(self.has_bulk_puts);
+        let request =
+            self.service.update(row, put).options(options).stamped_on_arrival().bulk(self.has_bulk_puts);
         let reply = if props.is_moving() { request.by_first_owner() } else { request }.await;
         let is_stored =
             matches!(reply, Ok(PutReply::Done | PutReply::Object(_)) | Err(RequestError::Repeated));

@@ -112,7 +112,7 @@ impl Client {
 
         let touch = Touch { read, expires_at_ms, allow_mult: props.keeps_siblings() };
         let options = Options { retry_elsewhere: true, ..writes.of_core(&props)? };
-        let request = self.service.update(row, touch).options(options);
+        let request = self.service.update(row, touch).options(options).stamped_on_arrival();
         match if props.is_moving() { request.by_first_owner() } else { request }.await {
             Err(RequestError::Repeated) => Ok(true),
             reply => Ok(reply?),

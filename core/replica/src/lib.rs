@@ -59,7 +59,7 @@ pub mod worker_names;
 
 use rondel_env as env;
 use rondel_membership::{consensus, membership, topology};
-use rondel_ring::{caspaxos, causal, quorum, ring, staleness};
+use rondel_ring::{caspaxos, causal, quorum, ring, routing, staleness};
 #[cfg(test)]
 use rondel_sim as testing;
 use rondel_store::{self as store, durable};

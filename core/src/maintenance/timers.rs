@@ -276,7 +276,16 @@ async fn wake(shared: &Arc<Shared>, topology: &Arc<Topology>, service: usize, sp
         // The first owner may just have changed the key.
         let _ = read::read(shared, topology, everybody.clone()).await;
     }
-    match routing::update(shared, topology, spec, wake.message, wake.body.clone(), false).await {
+    match routing::update(
+        shared,
+        topology,
+        spec,
+        wake.message,
+        wake.body.clone(),
+        routing::Repetition::AskOutcome,
+    )
+    .await
+    {
         Ok(written) if written.achieved != Achieved::default() => shared.metrics.woken_keys.increment(1),
         // The timer had already fired, and this node missed that write.
         Ok(_) => drop(read::read(shared, topology, everybody).await),

@@ -29,6 +29,7 @@ mod properties;
 mod registers;
 mod releases;
 mod ring_growth;
+mod routing;
 mod schedules;
 mod single;
 mod split_readers;

@@ -16,9 +16,6 @@ use rondel_proto::{
 };
 use std::time::Duration;
 
-/// How often a sender repeats a write for a receiver that keeps stalling, before it tries the next coordinator.
-pub(crate) const STALL_RESENDS_MAX: u32 = 2;
-
 /// A write to coordinate has no fallback slots, so [`Head::stand_in`] holds these flags and a [`StallCount`].
 const HAS_STALL_COUNT: u16 = StallCount::MASK + 1;
 const HAS_ARRIVAL: u16 = HAS_STALL_COUNT << 1;

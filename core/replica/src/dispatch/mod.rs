@@ -5,6 +5,7 @@
 
 mod arrivals;
 mod comparisons;
+mod contacts;
 mod coordination;
 mod current;
 mod expired;
@@ -98,7 +99,7 @@ use subsystems::{LifecycleState, MaintenanceState, PeerState, ReplicationState};
 const REST_PER_WORK: u32 = 2;
 const REST_MAX: Duration = Duration::from_secs(1);
 /// Pause before a request is resent over a new connection. It is longer than the first reconnect backoff.
-pub(crate) const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 /// Shards of the concurrent maps. The number is fixed so that simulations run identically on every machine.
 pub(crate) const MAP_SHARDS: usize = 16;
 
@@ -440,6 +441,10 @@ impl Shared {
                 score.answered(after);
                 after.filter(|_| is_write).into_iter().for_each(|after| score.wrote(after));
             }
+            if outcome.is_ok() {
+                shared.peers.contacts.answered(to, sent, now);
+            }
+
             let lost = matches!(&outcome, Err(failure) if failure.code == FailureCode::Disconnected);
             if lost && once_more && shared.env.now() + RECONNECT_PAUSE < message.deadline {
                 let env = shared.env.clone();

@@ -209,6 +209,10 @@ impl Reach {
         able.take(limit.into()).map(|_| 1).sum()
     }
 
+    pub(super) fn peer_has_hung_disk(&self, node: NodeId) -> bool {
+        self.peers.get(&node).is_some_and(|peer| peer.store.is_hung)
+    }
+
     /// Whether the node runs a release without the service, and so has none of its data. A node that is not ready yet
     /// lists no services.
     pub fn lacks_service(&self, node: NodeId) -> bool {

@@ -83,6 +83,15 @@ impl Shared {
         }
     }
 
+    /// Whether a member has stepped aside because its disk hangs.
+    pub(crate) fn has_hung_disk(&self, reach: &Reach, node: NodeId) -> bool {
+        if node == self.me {
+            self.lifecycle.is_disk_hung.load(Relaxed)
+        } else {
+            reach.peer_has_hung_disk(node)
+        }
+    }
+
     /// Counts the peers that can store writes, up to `limit`.
     pub(crate) fn writable_peers(&self, limit: usize) -> usize {
         self.peers().values().filter(|peer| peer.up && peer.store.accepts_writes()).take(limit).count()

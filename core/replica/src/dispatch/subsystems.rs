@@ -77,6 +77,7 @@ pub struct PeerState {
     pub(super) hint_holders: RwLock<Arc<super::hint_holders::HintHolders>>,
     /// Each peer's response times, for replica selection and hedging.
     pub(super) scores: DashMap<(NodeId, super::SizeClass), Score, FxBuildHasher>,
+    pub(crate) contacts: super::contacts::Contacts,
     /// The stalls that each peer has reported to this node. A peer without an entry has reported none.
     pub(super) stall_counts: DashMap<NodeId, crate::origin::StallCount, FxBuildHasher>,
 }
@@ -89,6 +90,7 @@ impl Default for PeerState {
             statuses: RwLock::default(),
             hint_holders: RwLock::default(),
             scores: DashMap::with_capacity_and_hasher_and_shard_amount(64, FxBuildHasher, MAP_SHARDS),
+            contacts: super::contacts::Contacts::default(),
             stall_counts: DashMap::with_hasher_and_shard_amount(FxBuildHasher, MAP_SHARDS),
         }
     }

@@ -105,8 +105,9 @@ impl<E: Entry, R: Send + 'static> IntoFuture for Request<Keyed<E>, ReadCall<E, R
     type IntoFuture = BoxFuture<Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { service, key, options, by_first_owner, bulk, kind: ReadCall(read) } = self;
-        let request = Request { service, key, options, by_first_owner, bulk, kind: () };
+        let Self { service, key, options, by_first_owner, bulk, kind: ReadCall(read), .. } = self;
+        let request =
+            Request { service, key, options, by_first_owner, bulk, is_stamped_on_arrival: false, kind: () };
         Box::pin(async move {
             let found = request.found().await?;
             Ok(read.ask(&found.item.map_or_else(E::default, |item| item.to_owned())))

@@ -2,10 +2,15 @@
 //!
 //! A command goes to a further owner only if the last has not run it, or if it changes nothing.
 
-use super::{Plan, RequestError};
+use super::{
+    Plan, RequestError,
+    route::{Candidates, Routed, Router, rejection_of},
+};
 use crate::{
-    dispatch::{Outgoing, Reach, Shared, forwarding::STALL_RESENDS_MAX},
+    dispatch::{Outgoing, Reach, Shared},
+    limits::DEADLINE_MAX,
     reply::{Failure, FailureCode, Outcome},
+    routing::{Attempt, Rejection, Repetition, RouteRules},
     topology::Topology,
     vnode::{fence::newer_ver, handle::MessageKind, stateful::holder},
 };
@@ -42,47 +47,21 @@ pub struct SlotOwner {
 impl Command<'_> {
     /// Runs the command on the first of `slots` that takes it. Returns that owner and its reply.
     pub(super) async fn run(&self, slots: u16) -> Result<(SlotOwner, Bytes), RequestError> {
-        let Self { shared, plan, .. } = *self;
-        let mut topology = plan.topology.clone();
-        'round: loop {
-            if self.kind.is_for_partition && topology.placement().bits != plan.topology.placement().bits {
-                return Err(RequestError::NotServing("the ring was split: ask the new partitions".into()));
-            }
+        let Self { shared, plan, kind, .. } = *self;
+        let state = shared.master.services[plan.service].stateful.as_ref();
+        let rules = RouteRules {
+            me: shared.me,
+            deadline: plan.deadline,
+            repetition: if kind.is_write { Repetition::Never } else { Repetition::AfterSilence },
+            // Without replication, a further owner has none of the first one's state.
+            is_exclusive: !state.is_some_and(|state| state.is_replicated()),
+            start_wait: DEADLINE_MAX,
+            retry_pause: ASK_AGAIN,
+        };
 
-            let mut last = RequestError::of(Failure::new(FailureCode::Unreachable));
-            let mut is_soon_ready = false;
-            for owner in self.owners(&topology, slots)? {
-                let failure = match self.ask(&topology, owner).await {
-                    Ok(reply) => return Ok((owner, reply)),
-                    Err(failure) => failure,
-                };
-                if let Some(newer) =
-                    shared.follow(&topology, plan.at.position, owner.node, &failure, plan.deadline).await
-                {
-                    topology = newer;
-                    continue 'round;
-                }
-
-                match failure.code {
-                    FailureCode::Refused | FailureCode::Expired => return Err(RequestError::of(failure)),
-                    code if self.kind.is_write && code.leaves_unknown() => return Err(RequestError::Unknown),
-                    code => is_soon_ready |= code == FailureCode::NotReady,
-                }
-                last = match failure.code {
-                    FailureCode::NotServing if !failure.detail.is_empty() => {
-                        let why = String::from_utf8_lossy(&failure.detail);
-                        RequestError::NotServing(format!("on {}, {why}", topology.name_of(owner.node)))
-                    }
-                    _ => RequestError::of(failure),
-                };
-            }
-
-            if !is_soon_ready || shared.env.now() + 2 * ASK_AGAIN >= plan.deadline {
-                return Err(last);
-            }
-            shared.env.sleep(ASK_AGAIN).await;
-            topology = shared.topology().unwrap_or(topology);
-        }
+        let mut routed =
+            RoutedCommand { command: self, slots, topology: plan.topology.clone(), owners: Vec::new() };
+        Router { shared, service: plan.service, bytes: self.body.len() }.route(rules, &mut routed).await
     }
 
     /// Returns the owners of `slots` that are up, best first.
@@ -102,17 +81,6 @@ impl Command<'_> {
     }
 
     async fn ask(&self, topology: &Topology, owner: SlotOwner) -> Outcome {
-        // An owner that was paused runs a write only once its sender has shown that it still waits.
-        for _ in 0..STALL_RESENDS_MAX {
-            match self.ask_once(topology, owner).await {
-                Err(failure) if self.shared.learn_stall(owner.node, &failure) => {}
-                outcome => return outcome,
-            }
-        }
-        self.ask_once(topology, owner).await
-    }
-
-    async fn ask_once(&self, topology: &Topology, owner: SlotOwner) -> Outcome {
         let Self { shared, plan, .. } = *self;
         let mut head = shared.slot_head(topology, (plan.service, self.message), plan.at.position, owner.slot);
         head.request_id = plan.request_id;
@@ -127,6 +95,77 @@ impl Command<'_> {
         let command =
             Outgoing { head, key: plan.at.key.clone(), body: self.body.clone(), deadline: plan.deadline };
         shared.ask(owner.node, plan.service, command).await
+    }
+}
+
+/// A command on its way to an owner.
+struct RoutedCommand<'a> {
+    command: &'a Command<'a>,
+    slots: u16,
+    topology: Arc<Topology>,
+    /// The latest candidates, with their slots.
+    owners: Vec<SlotOwner>,
+}
+
+impl Routed for RoutedCommand<'_> {
+    type Reply = (SlotOwner, Bytes);
+    type Error = RequestError;
+
+    fn candidates(&mut self) -> Result<Candidates, RequestError> {
+        let Command { plan, kind, .. } = self.command;
+        if kind.is_for_partition && self.topology.placement().bits != plan.topology.placement().bits {
+            return Err(RequestError::NotServing("the ring was split: ask the new partitions".into()));
+        }
+
+        self.owners = self.command.owners(&self.topology, self.slots)?;
+        Ok(self.owners.iter().map(|owner| owner.node).collect())
+    }
+
+    async fn attempt(
+        &mut self,
+        Attempt { node, .. }: Attempt,
+    ) -> Result<Self::Reply, (Rejection, RequestError)> {
+        let Command { shared, plan, kind, .. } = *self.command;
+        // A stalled owner may have lost its slot before it gets the command again.
+        let Some(&owner) = self.owners.iter().find(|owner| owner.node == node) else {
+            return Err((Rejection::Unsent, RequestError::of(Failure::new(FailureCode::Unreachable))));
+        };
+
+        let failure = match self.command.ask(&self.topology, owner).await {
+            Ok(reply) => return Ok((owner, reply)),
+            Err(failure) => failure,
+        };
+        if let Some(newer) =
+            shared.follow(&self.topology, plan.at.position, node, &failure, plan.deadline).await
+        {
+            self.topology = newer;
+            return Err((Rejection::Moved, RequestError::of(failure)));
+        }
+
+        let rejection = rejection_of(shared, node, &failure);
+        let error = match failure.code {
+            code if kind.is_write && code.leaves_unknown() => RequestError::Unknown,
+            FailureCode::NotServing if !failure.detail.is_empty() => {
+                let why = String::from_utf8_lossy(&failure.detail);
+                RequestError::NotServing(format!("on {}, {why}", self.topology.name_of(node)))
+            }
+            _ => RequestError::of(failure),
+        };
+        Err((rejection, error))
+    }
+
+    fn check_may_wait(&mut self) -> Result<(), RequestError> {
+        if let Some(current) = self.command.shared.topology() {
+            self.topology = current;
+        }
+        Ok(())
+    }
+
+    fn failure(&mut self, last: Option<RequestError>, may_have_run: bool) -> RequestError {
+        match may_have_run && self.command.kind.is_write {
+            true => RequestError::Unknown,
+            false => last.unwrap_or_else(|| RequestError::of(Failure::new(FailureCode::Unreachable))),
+        }
     }
 }
 

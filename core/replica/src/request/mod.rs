@@ -44,6 +44,7 @@ mod releases;
 mod replica_calls;
 #[doc(hidden)]
 pub mod replica_lag;
+mod route;
 #[doc(hidden)]
 pub mod routing;
 mod rows;
@@ -92,6 +93,7 @@ use crate::{
     env::BoxFuture,
     quorum::{Quorum, ReadRule},
     reply::Failure,
+    routing::Repetition,
     table::{Entry, Keyed, Read},
     topology::Topology,
     vnode::{Handle, Scan, Vnode, schema::former},
@@ -156,6 +158,7 @@ pub struct Request<V: Vnode, K> {
     options: Options,
     by_first_owner: bool,
     bulk: bool,
+    is_stamped_on_arrival: bool,
     kind: K,
 }
 
@@ -342,7 +345,15 @@ impl<V: Vnode> Service<V> {
     fn request<K>(&self, key: impl AsRef<[u8]>, kind: K) -> Request<V, K> {
         let key = Bytes::copy_from_slice(key.as_ref());
         let by_first_owner = self.shared.master.services[self.index].by_first_owner;
-        Request { service: self.clone(), key, options: Options::default(), by_first_owner, bulk: false, kind }
+        Request {
+            service: self.clone(),
+            key,
+            options: Options::default(),
+            by_first_owner,
+            bulk: false,
+            is_stamped_on_arrival: false,
+            kind,
+        }
     }
 
     fn topology(&self) -> Result<Arc<Topology>, RequestError> {
@@ -445,6 +456,14 @@ impl<V: Vnode, K> Request<V, K> {
     /// few milliseconds for others, and up to half a second for the slowest owner.
     pub fn bulk(mut self, bulk: bool) -> Self {
         self.bulk = bulk;
+        self
+    }
+
+    /// Declares that the handler orders this update by its arrival, so that a late copy undoes no later write. With
+    /// [`Options::retry_elsewhere`], it then leaves a silent coordinator before that would notice a pause of its own.
+    #[doc(hidden)]
+    pub fn stamped_on_arrival(mut self) -> Self {
+        self.is_stamped_on_arrival = true;
         self
     }
 
@@ -604,7 +623,13 @@ impl<V: Vnode, K> Request<V, K> {
             received,
         };
         let admitted = shedding::AdmittedRequest::write(shared, &spec, &body)?;
-        let written = routing::update(shared, &plan.topology, spec, message, body, retry).await;
+        // Until the cluster is finalized, a forwarded write gets its coordinator's time.
+        let repetition = match retry {
+            true if self.is_stamped_on_arrival && plan.topology.is_finalized() => Repetition::AfterSilence,
+            true => Repetition::AfterPatience,
+            false => Repetition::AskOutcome,
+        };
+        let written = routing::update(shared, &plan.topology, spec, message, body, repetition).await;
         admitted.finish(&written);
         shared.metrics.services[index].update.finished(written.is_ok(), shared.env.now() - started);
         let write::Written { reply, row_bytes, .. } = written?;

@@ -1,31 +1,30 @@
 //! Coordinator selection for updates: this node if it owns a slot of the key, else an owner that is up, else a
 //! fallback. With first-owner coordination, it is the first owner that is up.
 //!
-//! If a coordinator refuses before it runs the update, the next one gets the same request id. A lost coordinator is
-//! replaced only for idempotent messages. Otherwise it is asked for the outcome as soon as it is reachable
+//! A [`Route`](crate::routing::Route) decides when the next coordinator gets the update, with the same request id. A lost
+//! coordinator is replaced only for idempotent messages. Otherwise it is asked for the outcome as soon as it is reachable
 //! (docs/internals/retries.md). The same process knows the outcome; a restarted one replies that it does not.
 //!
 //! An update goes to no further node once its sender may have given up on it.
 
+pub use crate::routing::Repetition;
+
 use super::{
     first_owner,
-    loss::{BUSY_MAX, LOOK_EVERY},
+    loss::LOST_MAX,
     meter,
     options::RequestError,
+    route::{Candidates, Routed, Router, rejection_of},
     write::{self, WriteSpec, Written},
 };
 use crate::{
     arrival::{self, Arrival},
-    dispatch::{
-        Outgoing, RECONNECT_PAUSE, Shared, SizeClass,
-        forwarding::{self, STALL_RESENDS_MAX},
-    },
-    env::Priority,
+    dispatch::{Outgoing, Shared, SizeClass, forwarding},
     origin::Sender,
-    overload::{prompt_answer_time, weight_of},
     quorum::{Achieved, Quorum, Tally},
     reply::{Failure, FailureCode, ReplyTo},
     ring::{Serving, Use},
+    routing::{Attempt, Rejection, RouteRules},
     topology::Topology,
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -35,13 +34,12 @@ use rondel_proto::{
     id::NodeId,
 };
 use smallvec::SmallVec;
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
-/// How long a remote coordinator may be silent before another is asked as well, if the hedge budget allows that.
+/// How long a remote coordinator may take before another is asked as well, if the hedge budget allows that.
 const COORDINATOR_PATIENCE: Duration = Duration::from_secs(1);
+/// The pause before the coordinators are asked again, if one is about to be ready.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The size of the quorum header before the message in a forwarded request.
 const QUORUM_BYTES: usize = 6;
 /// The size of the header before the reply in a coordinator's response.
@@ -60,22 +58,20 @@ pub async fn update(
     spec: WriteSpec,
     message: u16,
     body: Bytes,
-    retry_elsewhere: bool,
+    repetition: Repetition,
 ) -> Result<Written, RequestError> {
-    if !retry_elsewhere {
+    if repetition == Repetition::AskOutcome {
         // Once the update has run, no error can promise that it had no effect. So reject an impossible quorum first.
         refuse_if_unsatisfiable(shared, topology, &spec)?;
     }
-    let mut nodes = coordinators(shared, topology, &spec);
-    if spec.yields_to_backlogs() && !spec.by_first_owner && nodes.len() > 2 {
-        // A forwarded write would wait behind this node's overdue copies, and lengthen their queue.
-        nodes.retain(|node| !shared.overload.backlogs.has_backlog(*node, SizeClass::of(&body)));
-        if nodes.is_empty() {
-            shared.metrics.overload.shed_requests.increment(1);
-            return Err(RequestError::Overloaded);
-        }
-    }
-    let mut outcome = ask_each(shared, topology, spec, (message, body), &nodes, retry_elsewhere).await;
+
+    // A probe may wait behind the bytes of a large update, and a second copy of those would add to the cause.
+    let repetition = match (repetition, SizeClass::of(&body)) {
+        (Repetition::AfterSilence, SizeClass::Large) => Repetition::AfterPatience,
+        _ => repetition,
+    };
+    let mut update = RoutedUpdate { shared, topology, spec, message, body, repetition, is_forwarded: false };
+    let mut outcome = update.route().await;
 
     // A remote coordinator reports only counts, and a replica's refusal names neither the node nor its disk.
     if let Err(RequestError::Unmet { failures, .. }) = &mut outcome {
@@ -86,95 +82,189 @@ pub async fn update(
     outcome
 }
 
-/// Tries `nodes` as coordinators in order, until one runs the update.
-async fn ask_each(
-    shared: &Arc<Shared>,
-    topology: &Arc<Topology>,
-    mut spec: WriteSpec,
-    (message, body): (u16, Bytes),
-    nodes: &[NodeId],
-    retry_elsewhere: bool,
-) -> Result<Written, RequestError> {
-    let mut last = RequestError::NotServing("no node that could coordinate the write is up".into());
-    let mut unknown = false;
-    let mut index = 0;
-    let weight = weight_of(body.len());
-    let mut passed_on_at: Option<Instant> = None;
-    let mut busy_until = None;
-    while let Some(&node) = nodes.get(index) {
-        let outcome = if node == shared.me {
-            run_here(shared, topology, spec.clone(), message, body.clone()).await
-        } else {
-            // A slow coordinator is better than none, and than this node if it would only refuse.
-            let is_last_resort =
-                nodes[index + 1..].iter().all(|next| *next == shared.me && shared.refuses_durable_writes());
-            Box::pin(ask(shared, topology, node, &spec, message, &body, retry_elsewhere && !is_last_resort))
-                .await
-        };
-        if let Ok(Written { later_write: Some(held), .. }) = outcome
-            && let Some((arrival, received)) = spec.arrival.zip(spec.received)
-            && !arrival.is_final
-        {
-            spec.arrival = Some(arrival.settled(held, arrival::is_overtaken(&shared.env, received, held)));
-            continue;
-        }
+/// An update on its way to a coordinator.
+struct RoutedUpdate<'a> {
+    shared: &'a Arc<Shared>,
+    topology: &'a Arc<Topology>,
+    spec: WriteSpec,
+    message: u16,
+    body: Bytes,
+    repetition: Repetition,
+    /// Another node has sent the update here, although this node is not its first owner.
+    is_forwarded: bool,
+}
 
-        let error = match outcome {
-            // This coordinator wrote nothing, but a lost one may have.
-            Ok(written) if unknown && written.achieved == Achieved::default() => RequestError::Unknown,
-            Ok(written) => {
-                // A prompt answer shows that only the earlier coordinator was slow.
-                if passed_on_at.is_some_and(|at| shared.env.now() < at + prompt_answer_time(body.len())) {
-                    shared.overload.write_hedges.refund(weight);
-                }
+type Attempted = Result<Written, (Rejection, RequestError)>;
+
+impl RoutedUpdate<'_> {
+    fn route(&mut self) -> impl Future<Output = Result<Written, RequestError>> {
+        let rules = RouteRules {
+            me: self.shared.me,
+            deadline: self.spec.deadline,
+            repetition: self.repetition,
+            is_exclusive: self.spec.by_first_owner,
+            start_wait: LOST_MAX,
+            retry_pause: RETRY_PAUSE,
+        };
+        Router { shared: self.shared, service: self.spec.service, bytes: self.body.len() }.route(rules, self)
+    }
+
+    /// Has one coordinator run the update. It gets the update twice if it must ask for its timestamp.
+    async fn run_on(&mut self, attempt: Attempt) -> Attempted {
+        let shared = self.shared;
+        loop {
+            let written = if attempt.node == shared.me {
+                let local =
+                    run_here(shared, self.topology, self.spec.clone(), self.message, self.body.clone());
+                local.await.map_err(|error| (rejection_by_coordinator(&error), error))?
+            } else {
+                Box::pin(self.forward(attempt)).await?
+            };
+
+            let unsettled = self.spec.arrival.filter(|arrival| !arrival.is_final).zip(self.spec.received);
+            let Some((held, (arrival, received))) = written.later_write.zip(unsettled) else {
                 return Ok(written);
-            }
-            Err(error) => error,
-        };
-        let now = shared.env.now();
-        // While the first owner is up, the next one would run the update without seeing its latest writes.
-        let is_busy = error == RequestError::Overloaded;
-        if spec.by_first_owner
-            && is_busy
-            && now + LOOK_EVERY < spec.deadline.min(*busy_until.get_or_insert(now + BUSY_MAX))
-            && shared.affords(&shared.overload.write_hedges, weight, Priority::High)
-        {
-            shared.env.sleep(LOOK_EVERY).await;
-            if spec.sender.check(&shared.env, shared.env.now()).is_ok() {
-                continue;
-            }
-        }
-
-        // A request for the outcome of an update runs nothing, so it is safe to pass on.
-        let go_on = next_may_help(&error, retry_elsewhere || spec.retry)
-            && !(spec.by_first_owner && is_busy)
-            && now < spec.deadline;
-        unknown |= error == RequestError::Unknown;
-        last = error;
-        if !go_on || index + 1 == nodes.len() && is_busy {
-            break;
-        }
-        if is_busy && !shared.affords(&shared.overload.write_hedges, weight, Priority::High) {
-            break;
-        }
-        if let Err(abandoned) = spec.sender.check(&shared.env, now) {
-            shared.metrics.retries.count_abandoned(abandoned);
-            last = RequestError::NotServing(abandoned.to_string());
-            break;
-        }
-
-        index += 1;
-        passed_on_at = Some(now);
-        if last == RequestError::Unknown && index < nodes.len() {
-            shared.metrics.retries.repeated_forwards.increment(1);
-            spec.arrival = spec.arrival.map(Arrival::after_silence);
+            };
+            self.spec.arrival =
+                Some(arrival.settled(held, arrival::is_overtaken(&shared.env, received, held)));
         }
     }
-    // A later refusal does not undo what a lost coordinator may have done. A write that missed its quorum still reaches
-    // the other replicas later, so a retry would apply it twice.
-    let may_be_done = unknown && last.nothing_was_done();
-    let will_be_done = !retry_elsewhere && matches!(last, RequestError::Unmet { .. });
-    Err(if may_be_done || will_be_done { RequestError::Unknown } else { last })
+
+    async fn forward(&self, Attempt { node, asks_outcome, .. }: Attempt) -> Attempted {
+        let Self { shared, spec, .. } = self;
+        let is_query = spec.retry || asks_outcome;
+        if !is_query && let Err(abandoned) = spec.sender.check(&shared.env, shared.env.now()) {
+            return Err((Rejection::Declined, RequestError::NotServing(abandoned.to_string())));
+        }
+
+        // The transport ends the request at its deadline.
+        let (reply, answer) = ReplyTo::channel();
+        shared.send(node, spec.service, self.encode(node, is_query), reply);
+        let failure = match answer.await {
+            Ok(body) => return parse_written(body).map_err(|error| (Rejection::Final, error)),
+            Err(failure) => failure,
+        };
+        if let Some(held) = forwarding::later_write_of(&failure) {
+            return Ok(Written::nothing(Bytes::new(), Some(held)));
+        }
+
+        Err(match rejection_of(shared, node, &failure) {
+            Rejection::Final if failure.code == FailureCode::Expired => {
+                (Rejection::Unknown, RequestError::Unknown)
+            }
+            // This includes the missed quorums and duplicates of a coordinator that has run the update.
+            Rejection::Declined => {
+                let error = RequestError::of(failure);
+                (rejection_by_coordinator(&error), error)
+            }
+            rejection => (rejection, RequestError::of_update(failure)),
+        })
+    }
+
+    fn encode(&self, node: NodeId, is_query: bool) -> Outgoing {
+        let Self { shared, topology, spec, body, .. } = self;
+        let Quorum { n, need, durable, owners, nodes, strict } = spec.quorum;
+        let arrival = spec.arrival.filter(|_| topology.is_finalized());
+        let mut framed = BytesMut::with_capacity(QUORUM_BYTES + Arrival::BYTES + body.len());
+        framed.put_slice(&[n, need, durable, owners, nodes, u8::from(strict)]);
+        if let Some(arrival) = arrival {
+            framed.put_u64_le(arrival.to_bits());
+        }
+        framed.put_slice(body);
+
+        let flag = |is_set: bool, flag| if is_set { flag } else { 0 };
+        let head = Head {
+            flags: flags::COORDINATE
+                | flag(spec.by_first_owner, flags::FIRST)
+                | flag(spec.bulk, flags::BULK)
+                | flag(spec.frees_room, flags::FREES_ROOM)
+                | flag(is_query, flags::RETRY),
+            stand_in: shared.forwarding_bits(node, arrival.is_some()),
+            ver: topology.ver(topology.partition(spec.at.position)),
+            position: spec.at.position,
+            request_id: spec.request_id,
+            ..shared.head(spec.service, self.message)
+        };
+        Outgoing { head, key: spec.at.key.clone(), body: framed.freeze(), deadline: spec.deadline }
+    }
+}
+
+impl Routed for RoutedUpdate<'_> {
+    type Reply = Written;
+    type Error = RequestError;
+
+    fn candidates(&mut self) -> Result<Candidates, RequestError> {
+        let Self { shared, spec, .. } = &*self;
+        let mut nodes = coordinators(shared, self.topology, spec);
+        if self.is_forwarded {
+            // Later owners would forward the update back here.
+            let own_place = nodes.iter().position(|node| *node == shared.me);
+            nodes.truncate(own_place.map_or(nodes.len(), |place| place + 1));
+        }
+
+        if spec.yields_to_backlogs() && !spec.by_first_owner && nodes.len() > 2 {
+            // A forwarded write would wait behind this node's overdue copies, and lengthen their queue.
+            nodes.retain(|node| !shared.overload.backlogs.has_backlog(*node, SizeClass::of(&self.body)));
+            if nodes.is_empty() {
+                shared.metrics.overload.shed_requests.increment(1);
+                return Err(RequestError::Overloaded);
+            }
+        }
+        Ok(nodes)
+    }
+
+    async fn attempt(&mut self, attempt: Attempt) -> Attempted {
+        let shared = self.shared;
+        if attempt.follows_loss {
+            shared.metrics.retries.repeated_forwards.increment(1);
+            self.spec.arrival = self.spec.arrival.map(Arrival::after_silence);
+        }
+
+        let (rejection, error) = match self.run_on(attempt).await {
+            // This coordinator wrote nothing, but a lost one may have.
+            Ok(written) if attempt.may_have_run && written.achieved == Achieved::default() => {
+                (Rejection::Unknown, RequestError::Unknown)
+            }
+            Ok(written) => return Ok(written),
+            Err(rejected) => rejected,
+        };
+
+        // A request for the outcome of an update runs nothing, so it is safe to pass on.
+        if self.spec.retry && rejection == Rejection::Unknown {
+            return Err((Rejection::Declined, error));
+        }
+        if matches!(rejection, Rejection::Declined | Rejection::Busy)
+            && let Err(abandoned) = self.spec.sender.check(&shared.env, shared.env.now())
+        {
+            shared.metrics.retries.count_abandoned(abandoned);
+            return Err((Rejection::Final, RequestError::NotServing(abandoned.to_string())));
+        }
+        Err((rejection, error))
+    }
+
+    /// A large update needs further time for its bytes.
+    fn patience(&self, node: NodeId) -> Duration {
+        match SizeClass::of(&self.body) {
+            SizeClass::Small => COORDINATOR_PATIENCE,
+            SizeClass::Large => {
+                COORDINATOR_PATIENCE
+                    + self.shared.score_of(node, SizeClass::Large).large_hedge_delay(self.body.len())
+            }
+        }
+    }
+
+    fn failure(&mut self, last: Option<RequestError>, may_have_run: bool) -> RequestError {
+        let last = last.unwrap_or_else(|| {
+            RequestError::NotServing("no node that could coordinate the write is up".into())
+        });
+
+        // A refusal does not undo what an earlier attempt may have done. A write that missed its quorum still reaches the
+        // other replicas later, so a retry would apply it twice.
+        let may_be_done = (may_have_run || self.spec.retry) && last.nothing_was_done();
+        let will_be_done =
+            self.repetition == Repetition::AskOutcome && matches!(last, RequestError::Unmet { .. });
+        if may_be_done || will_be_done { RequestError::Unknown } else { last }
+    }
 }
 
 /// Coordinates an update on this node, which was chosen for it.
@@ -251,103 +341,13 @@ fn arrives(topology: &Topology, spec: &WriteSpec, node: NodeId) -> bool {
     of.is_some_and(|of| slots.is_arriving(of))
 }
 
-/// Returns whether another coordinator may be tried: nothing was done, or the message is idempotent.
-fn next_may_help(error: &RequestError, retry_elsewhere: bool) -> bool {
+/// Returns what a coordinator's own error means for the update's route.
+fn rejection_by_coordinator(error: &RequestError) -> Rejection {
     match error {
-        RequestError::NotServing(_) | RequestError::Overloaded | RequestError::NoRoom => true,
-        RequestError::Unknown => retry_elsewhere,
-        _ => false,
-    }
-}
-
-async fn ask(
-    shared: &Arc<Shared>,
-    topology: &Arc<Topology>,
-    node: NodeId,
-    spec: &WriteSpec,
-    message: u16,
-    body: &Bytes,
-    retry_elsewhere: bool,
-) -> Result<Written, RequestError> {
-    let Quorum { n, need, durable, owners, nodes, strict } = spec.quorum;
-    let arrival = spec.arrival.filter(|_| topology.is_finalized());
-    let mut framed = BytesMut::with_capacity(QUORUM_BYTES + Arrival::BYTES + body.len());
-    framed.put_slice(&[n, need, durable, owners, nodes, u8::from(strict)]);
-    if let Some(arrival) = arrival {
-        framed.put_u64_le(arrival.to_bits());
-    }
-    framed.put_slice(body);
-    let flag = |is_set: bool, flag| if is_set { flag } else { 0 };
-    let head = Head {
-        flags: flags::COORDINATE
-            | flag(spec.by_first_owner, flags::FIRST)
-            | flag(spec.bulk, flags::BULK)
-            | flag(spec.frees_room, flags::FREES_ROOM)
-            | flag(spec.retry, flags::RETRY),
-        ver: topology.ver(topology.partition(spec.at.position)),
-        position: spec.at.position,
-        request_id: spec.request_id,
-        ..shared.head(spec.service, message)
-    };
-    let mut outgoing =
-        Outgoing { head, key: spec.at.key.clone(), body: framed.freeze(), deadline: spec.deadline };
-    let mut now = shared.env.now();
-    let mut until = match retry_elsewhere {
-        true => spec.deadline.min(now + patience_with(shared, node, body)),
-        false => spec.deadline,
-    };
-
-    let mut resends = 0;
-    loop {
-        let is_retry = outgoing.head.flags & flags::RETRY != 0;
-        if !is_retry {
-            let waits = spec.sender.check(&shared.env, now);
-            waits.map_err(|abandoned| RequestError::NotServing(abandoned.to_string()))?;
-        }
-
-        outgoing.head.stand_in = shared.forwarding_bits(node, arrival.is_some());
-        let (reply, mut answer) = ReplyTo::channel();
-        shared.send(node, spec.service, outgoing.clone(), reply);
-        let may_pass_on =
-            || shared.affords(&shared.overload.write_hedges, weight_of(body.len()), Priority::High);
-        let failure = loop {
-            match shared.env.timeout_at(until, &mut answer).await {
-                Ok(Ok(body)) => return parse_written(body),
-                Ok(Err(failure)) => break failure,
-                Err(_) if until >= spec.deadline || may_pass_on() => return Err(RequestError::Unknown),
-                Err(_) => until = spec.deadline.min(until + COORDINATOR_PATIENCE),
-            }
-        };
-        if let Some(held) = forwarding::later_write_of(&failure) {
-            return Ok(Written::nothing(Bytes::new(), Some(held)));
-        }
-
-        now = shared.env.now();
-        if shared.learn_stall(node, &failure) && resends < STALL_RESENDS_MAX && now < until {
-            resends += 1;
-            continue;
-        }
-
-        let lost = failure.code == FailureCode::Disconnected
-            || (is_retry && failure.code == FailureCode::Unreachable);
-        let may_return = shared.reach(head.service).up(node) && now + RECONNECT_PAUSE < until;
-        if retry_elsewhere || !lost || !may_return {
-            let error = RequestError::of_update(failure);
-            // A refused request for the outcome says nothing about the first attempt.
-            return Err(if is_retry && error.nothing_was_done() { RequestError::Unknown } else { error });
-        }
-        shared.env.sleep(RECONNECT_PAUSE).await;
-        outgoing.head.flags |= flags::RETRY;
-    }
-}
-
-/// Returns how long a coordinator may be silent. A large update needs further time for its bytes.
-fn patience_with(shared: &Shared, node: NodeId, body: &[u8]) -> Duration {
-    match SizeClass::of(body) {
-        SizeClass::Small => COORDINATOR_PATIENCE,
-        SizeClass::Large => {
-            COORDINATOR_PATIENCE + shared.score_of(node, SizeClass::Large).large_hedge_delay(body.len())
-        }
+        RequestError::NotServing(_) | RequestError::NoRoom => Rejection::Declined,
+        RequestError::Overloaded => Rejection::Busy,
+        RequestError::Unknown => Rejection::Unknown,
+        _ => Rejection::Final,
     }
 }
 
@@ -405,14 +405,22 @@ pub async fn serve(
         arrival: arrival.map(Arrival::from_bits),
         received: None,
     };
-    let mut nodes = coordinators(&shared, &topology, &spec);
-    let outcome = match spec.by_first_owner && nodes.first() != Some(&shared.me) {
-        // Ownership has changed, or the sender can't reach the first owner. Forward only to earlier owners, since later
-        // ones would forward back here. A request for an outcome takes the same route to the owner that ran it.
+    let is_misrouted =
+        spec.by_first_owner && coordinators(&shared, &topology, &spec).first() != Some(&shared.me);
+    let outcome = match is_misrouted {
+        // Ownership has changed, or the sender can't reach the first owner. A request for an outcome takes the same route to
+        // the owner that ran it.
         true => {
-            let until_me = nodes.iter().position(|node| *node == shared.me).map_or(nodes.len(), |me| me + 1);
-            nodes.truncate(until_me);
-            ask_each(&shared, &topology, spec, (head.message, body), &nodes, false).await
+            let mut update = RoutedUpdate {
+                shared: &shared,
+                topology: &topology,
+                spec,
+                message: head.message,
+                body,
+                repetition: Repetition::AskOutcome,
+                is_forwarded: true,
+            };
+            Box::pin(update.route()).await
         }
         false => run_here(&shared, &topology, spec, head.message, body).await,
     };

@@ -75,9 +75,10 @@ impl<R> Watch<R> {
 impl<E: Entry, R: PartialEq + Send + 'static> Request<Keyed<E>, ReadCall<E, R>> {
     /// Watches the key: repeats the read whenever the entry changes, until the [`Watch`] is dropped.
     pub fn watch(self) -> Watch<R> {
-        let Self { service, key, options, kind: ReadCall(question), by_first_owner, bulk } = self;
+        let Self { service, key, options, kind: ReadCall(question), by_first_owner, bulk, .. } = self;
         let answers = of_entries(move |entry| question.again().ask(entry));
-        Request { service, key, options, kind: (), by_first_owner, bulk }.watched(answers)
+        Request { service, key, options, kind: (), by_first_owner, bulk, is_stamped_on_arrival: false }
+            .watched(answers)
     }
 }
 
@@ -87,23 +88,25 @@ where
 {
     /// Watches the key: repeats the read whenever the entry changes, until the [`Watch`] is dropped.
     pub fn watch(self) -> Watch<Q::Reply> {
-        let Self { service, key, options, kind: ReadEntry(question), by_first_owner, bulk } = self;
+        let Self { service, key, options, kind: ReadEntry(question), by_first_owner, bulk, .. } = self;
         let answers = of_entries(move |entry| question.clone().read(entry));
-        Request { service, key, options, kind: (), by_first_owner, bulk }.watched(answers)
+        Request { service, key, options, kind: (), by_first_owner, bulk, is_stamped_on_arrival: false }
+            .watched(answers)
     }
 }
 
 impl<V: Vnode> Request<V, ReadItem> {
     /// Watches the key's item until the [`Watch`] is dropped. The value is `None` while the key is absent.
     pub fn watch(self) -> Watch<Option<Msg<V::Item>>> {
-        let Self { service, key, options, kind: ReadItem, by_first_owner, bulk } = self;
+        let Self { service, key, options, kind: ReadItem, by_first_owner, bulk, .. } = self;
         let mut last = None;
         let answers = move |item: Option<Bytes>| {
             let is_new = last.as_ref() != Some(&item);
             last = Some(item.clone());
             is_new.then(|| item.map(Msg::from_bytes).transpose().ok()).flatten()
         };
-        Request { service, key, options, kind: (), by_first_owner, bulk }.watched(Box::new(answers))
+        Request { service, key, options, kind: (), by_first_owner, bulk, is_stamped_on_arrival: false }
+            .watched(Box::new(answers))
     }
 }
 

@@ -277,6 +277,10 @@ impl Link {
         self.up.get().map(|up| up.connection.rtt())
     }
 
+    pub(super) fn min_rtt(&self) -> Option<Duration> {
+        self.up.get().map(|up| up.connection.min_rtt())
+    }
+
     pub(super) fn in_flight(&self) -> usize {
         self.in_flight.len() + self.control_in_flight.len()
     }

@@ -341,6 +341,12 @@ impl Transport {
         self.0.shared.peers.get(peer).is_some_and(|remote| remote.direct_link().is_some())
     }
 
+    /// Returns the shortest round trip on the connection to a peer. Unlike the mean, it is not raised by a pause of the peer.
+    #[doc(hidden)]
+    pub fn shortest_round_trip(&self, peer: NodeId) -> Option<Duration> {
+        self.0.shared.peers.get(peer)?.connected_link()?.min_rtt()
+    }
+
     /// Sends one request to a node that is not a peer yet, on a separate connection. The node must present the
     /// certificate with this `fingerprint`, which comes from a join token.
     pub async fn join_request(

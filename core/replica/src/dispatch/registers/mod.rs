@@ -29,7 +29,7 @@ pub struct RegisterState {
     /// Held while this node runs a task that may have ended earlier processes.
     pub suspect_turn: tokio::sync::Mutex<()>,
     /// The coordinators that are late with a reply, and until when new operations avoid them.
-    silent: Mutex<FxHashMap<NodeId, Instant>>,
+    late: Mutex<FxHashMap<NodeId, Instant>>,
     pub repairs: RegisterRepairs,
 }
 
@@ -44,20 +44,20 @@ impl RegisterState {
             dropped_receipts: Mutex::new(DroppedReceipts::new(proposer)),
             intents,
             suspect_turn: tokio::sync::Mutex::default(),
-            silent: Mutex::default(),
+            late: Mutex::default(),
             repairs: RegisterRepairs::default(),
         }
     }
 
-    pub(crate) fn is_silent(&self, node: NodeId, now: Instant) -> bool {
-        self.silent.lock().get(&node).is_some_and(|until| now < *until)
+    pub(crate) fn is_late(&self, node: NodeId, now: Instant) -> bool {
+        self.late.lock().get(&node).is_some_and(|until| now < *until)
     }
 
     /// Avoids a coordinator until the given time, or with `None` no longer.
-    pub(crate) fn set_silent(&self, node: NodeId, until: Option<Instant>) {
+    pub(crate) fn set_late(&self, node: NodeId, until: Option<Instant>) {
         match until {
-            Some(until) => self.silent.lock().insert(node, until),
-            None => self.silent.lock().remove(&node),
+            Some(until) => self.late.lock().insert(node, until),
+            None => self.late.lock().remove(&node),
         };
     }
 }

@@ -1,7 +1,4 @@
-//! Register requests (docs/internals/consensus.md): reads, and the routing of operations to a key's coordinator.
-//!
-//! The coordinator is the first owner that is up, reachable and not avoiding coordination. Two coordinators for one key
-//! cost time, but never correctness.
+//! Register requests (docs/internals/consensus.md): reads, and operations that a key's coordinator runs.
 
 mod accept;
 mod batch;
@@ -16,6 +13,7 @@ mod lock_queue;
 mod own_rounds;
 pub(crate) mod phase;
 mod quorum_read;
+mod routing;
 mod whole_accepts;
 
 pub use crate::dispatch::Operation;
@@ -26,28 +24,21 @@ pub use intents::{IntentResolver, Resolving};
 pub(crate) use large_prepares::LargePrepares;
 pub(crate) use lock_queue::LockQueues;
 pub use own_rounds::OwnRounds;
+pub use routing::{check_owners_have_type, coordinators};
 pub(crate) use whole_accepts::WholeAccepts;
 
 use super::{RequestError, RequestOrigin, meter, read::RawFound};
 use crate::{
     caspaxos::{CallAttempt, Item, Quorums, message},
-    dispatch::{
-        Caller, Outgoing, QueuedOperation, Shared,
-        forwarding::{STALL_RESENDS_MAX, WANTS_ROW_SIZE},
-    },
+    dispatch::{Caller, Shared},
     quorum::Achieved,
-    reply::{Outcome, PendingReply, ReplyTo},
     store::RowKey,
     topology::Topology,
-    vnode::{Digest, schema::values::NotUpgradedError},
+    vnode::Digest,
 };
 use bytes::Bytes;
-use futures_util::FutureExt;
-use rondel_proto::{
-    Msg, Wire, boxed,
-    frame::{Head, flags},
-    id::{NodeId, RequestId},
-};
+use rondel_proto::{Msg, Wire, boxed};
+use routing::route;
 use std::{
     sync::Arc,
     time::{Duration, Instant},
@@ -57,8 +48,6 @@ use std::{
 const MAJORITY_WAIT: Duration = Duration::from_secs(5);
 /// The pause between attempts while no majority is available.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// After this long without a reply, new operations avoid a coordinator. The failure detector takes longer.
-const SILENT_AFTER: Duration = Duration::from_millis(250);
 /// How long a request waits for the locks of transactions. Those of a dead coordinator end sooner.
 pub const LOCK_WAIT: Duration = Duration::from_secs(10);
 
@@ -220,192 +209,4 @@ fn count<T>(shared: &Shared, outcome: Result<T, RegisterError>) -> Result<T, Reg
         Err(_) => metrics.failures.increment(1),
     }
     outcome
-}
-
-/// Returns the nodes that may coordinate a register, best first.
-pub fn coordinators(shared: &Shared, topology: &Topology, target: &Target) -> Vec<NodeId> {
-    let (reach, now) = (shared.reach(shared.master.services[target.service].code), shared.env.now());
-    let owners = target.quorums(topology).promisers().into_iter().map(|(node, _)| node);
-    let mut nodes: Vec<NodeId> = owners.filter(|node| reach.up(*node)).collect();
-    nodes.sort_by_key(|node| reach.reluctant(*node));
-    if !nodes.contains(&shared.me) {
-        nodes.push(shared.me);
-    }
-
-    let is_out_of_reach =
-        |node| shared.registers.is_silent(node, now) || shared.transport.is_unreachable(node);
-    nodes.sort_by_cached_key(|node| *node != shared.me && is_out_of_reach(*node));
-    nodes
-}
-
-/// Tries the coordinators in order. An operation goes to the next one only if it is certain not to have run, or is a
-/// read.
-async fn route(shared: &Arc<Shared>, target: &Target, operation: &Operation) -> Result<Bytes, RegisterError> {
-    let give_up_at = target.deadline.min(shared.env.now() + MAJORITY_WAIT);
-    loop {
-        let topology = shared.topology_for_requests().map_err(RequestError::not_serving)?;
-        let mut error = RegisterError::Unavailable;
-        for node in coordinators(shared, &topology, target) {
-            if shared.env.now() >= target.deadline {
-                break;
-            }
-            match ask(shared, node, target, operation).await {
-                Err(RegisterError::Unknown) if operation.message == message::GET => {}
-                Err(RegisterError::Unavailable) => {}
-                Err(
-                    local @ (RegisterError::Request(RequestError::NoRoom) | RegisterError::NotUpgraded(_)),
-                ) => error = local,
-                outcome => return outcome,
-            }
-        }
-        check_owners_have_type(shared, &topology, target)?;
-        if error != RegisterError::Unavailable || shared.env.now() + RETRY_PAUSE >= give_up_at {
-            return Err(error);
-        }
-        shared.env.sleep(RETRY_PAUSE).await;
-    }
-}
-
-/// Fails if the register has no majority because some owners run a program without its type.
-pub fn check_owners_have_type(
-    shared: &Shared,
-    topology: &Topology,
-    target: &Target,
-) -> Result<(), RegisterError> {
-    let service = &shared.master.services[target.service];
-    let reach = shared.reach(service.code);
-    let quorums = target.quorums(topology);
-    if quorums.can_accept(|node| reach.up(node))
-        || !quorums.can_accept(|node| reach.up(node) || reach.lacks_service(node))
-    {
-        return Ok(());
-    }
-
-    let lacking: Vec<NodeId> =
-        topology.members.keys().copied().filter(|node| reach.lacks_service(*node)).collect();
-    let cause = NotUpgradedError::TypeLacking { service: service.name, members: topology.names_of(&lacking) };
-    Err(RegisterError::not_upgraded(&cause))
-}
-
-async fn ask(
-    shared: &Arc<Shared>,
-    node: NodeId,
-    target: &Target,
-    operation: &Operation,
-) -> Result<Bytes, RegisterError> {
-    let Target { service, at, n, deadline, .. } = target;
-    let caller = target.caller_of(operation);
-    // A read is measured by its result, and a release ends a write that was measured. Earlier releases report no size.
-    let wants_row_size = meter::is_measured()
-        && !matches!(operation.message, message::GET | message::RELEASE)
-        && (node == shared.me || shared.topology().is_some_and(|topology| topology.is_finalized()));
-    let measure = |mut reply: Bytes| {
-        if wants_row_size {
-            meter::count_row(meter::take_row_size(&mut reply).unwrap_or(0));
-        }
-        reply
-    };
-
-    if node == shared.me {
-        check_waits(shared, &caller)?;
-        let (reply, answer) = ReplyTo::channel();
-        let queued = QueuedOperation {
-            wants_row_size,
-            operation: operation.clone(),
-            caller,
-            n: *n,
-            deadline: *deadline,
-            parked_until: None,
-            reply,
-        };
-        coordinator::submit(shared, *service, at.clone(), queued);
-        return answer.until(&shared.env, *deadline).await.map(measure).map_err(RegisterError::of);
-    }
-
-    for _ in 0..=STALL_RESENDS_MAX {
-        check_waits(shared, &caller)?;
-        let answer = forward(shared, node, target, operation, wants_row_size);
-        let outcome = wait_for(shared, node, target, answer, operation.message == message::GET).await;
-        match outcome.ok_or(RegisterError::Unknown)? {
-            Err(failure) if shared.learn_stall(node, &failure) => {}
-            outcome => return outcome.map(measure).map_err(RegisterError::of),
-        }
-    }
-    Err(RegisterError::Unavailable)
-}
-
-fn check_waits(shared: &Shared, caller: &Caller) -> Result<(), RegisterError> {
-    let waits = caller.sender.check(&shared.env, shared.env.now());
-    waits
-        .inspect_err(|cause| shared.metrics.retries.count_abandoned(*cause))
-        .map_err(RegisterError::abandoned)
-}
-
-fn forward(
-    shared: &Arc<Shared>,
-    node: NodeId,
-    target: &Target,
-    operation: &Operation,
-    wants_row_size: bool,
-) -> PendingReply {
-    let Target { service, at, n, deadline, .. } = target;
-    let (reply, answer) = ReplyTo::channel();
-    let flags = flags::COORDINATE | if operation.frees_room { flags::FREES_ROOM } else { 0 };
-    let head = Head {
-        flags,
-        stand_in: shared.forwarding_bits(node, false) | if wants_row_size { WANTS_ROW_SIZE } else { 0 },
-        position: at.position,
-        request_id: target.caller_of(operation).attempt.map_or(RequestId(0), CallAttempt::to_request_id),
-        ..shared.head(*service, operation.message)
-    };
-    let body = [&[*n][..], &operation.body].concat().into();
-    shared.send(node, *service, Outgoing { head, key: at.key.clone(), body, deadline: *deadline }, reply);
-    answer
-}
-
-/// Waits for a remote coordinator, and diverts other operations while it is silent. A read stops waiting then.
-async fn wait_for(
-    shared: &Arc<Shared>,
-    node: NodeId,
-    target: &Target,
-    mut answer: PendingReply,
-    is_read: bool,
-) -> Option<Outcome> {
-    let env = &shared.env;
-    let mut silent_at = env.now() + SILENT_AFTER;
-    let mut probe_at = (!is_read).then(|| env.now() + SILENT_AFTER / 2);
-    let mut probe = None;
-
-    loop {
-        if let Ok(outcome) =
-            env.timeout_at(target.deadline.min(probe_at.unwrap_or(silent_at)), &mut answer).await
-        {
-            if outcome.is_ok() {
-                shared.registers.set_silent(node, None);
-            }
-            return Some(outcome);
-        }
-        if probe_at.take().is_some() {
-            probe = probe_lock_queue(shared, node, target);
-            continue;
-        }
-
-        // A write that waits for a lock does not make its coordinator silent. A second coordinator would split the queue.
-        let is_queued = matches!(probe.take().and_then(FutureExt::now_or_never), Some(Ok(_)));
-        silent_at = env.now() + SILENT_AFTER;
-        match is_queued {
-            true => silent_at += lock_queue::PATIENCE,
-            false => shared.registers.set_silent(node, Some(env.now() + MAJORITY_WAIT)),
-        }
-        if is_read || env.now() >= target.deadline {
-            return None;
-        }
-    }
-}
-
-/// Asks a coordinator whether operations wait for the key's locks.
-fn probe_lock_queue(shared: &Arc<Shared>, node: NodeId, target: &Target) -> Option<PendingReply> {
-    let probe =
-        Operation { message: message::GET, body: Bytes::from_static(message::QUEUE_PROBE), frees_room: true };
-    lock_queue::is_upgraded(shared).then(|| forward(shared, node, target, &probe, false))
 }

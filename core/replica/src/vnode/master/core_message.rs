@@ -75,7 +75,7 @@ pub(crate) const DELTAS: u16 = 0xFF80;
 /// A request about a vnode's own state. Only services with such state have it. See `vnode::stateful`.
 pub const STATE: u16 = 0xFF90;
 
-/// An empty request with an empty reply. See `transaction::coordinator::crashes`.
+/// An empty request with an empty reply. See `dispatch::contacts` and `transaction::coordinator::crashes`.
 pub const PING: u16 = 0xFF2D;
 
 pub const ALL: [(u16, &str); 30] = [

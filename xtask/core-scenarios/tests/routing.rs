@@ -1,0 +1,155 @@
+//! Writes whose coordinator has failed before the failure detector knows (docs/internals/routing.md).
+
+#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
+
+use rondel_core::{
+    node::Builder,
+    prelude::*,
+    register::{Register, RegisterError},
+    ring::position_of,
+    testing::{Link, Shape, Sim, TestCluster},
+};
+use std::{collections::BTreeSet, time::Duration};
+
+const KEY: &str = "key";
+const BOUND: Duration = Duration::from_millis(300);
+/// A write that begins this long after a fault must not reach the failed node.
+const AFTER_FAULT: Duration = Duration::from_millis(51);
+
+/// The nodes that have coordinated a key's updates, once for each update.
+#[wire]
+#[derive(Default, Mergeable)]
+struct Visits {
+    by: Items<Latest<u128>>,
+}
+
+#[table("visits")]
+impl Visits {
+    #[update(1)]
+    fn visit(&mut self, ctx: &mut Ctx<Self>) -> Result<(), Refusal> {
+        let mut by = Latest::default();
+        by.set(ctx.node().0, ctx)?;
+        self.by.add(by, ctx).map(drop)
+    }
+
+    #[read]
+    fn by(&self) -> Vec<u128> {
+        self.by.iter().filter_map(|(_, by)| by.get().copied()).collect()
+    }
+}
+
+#[wire]
+struct Flag {}
+
+impl Register for Flag {
+    const NAME: &'static str = "flags";
+}
+
+fn run(nodes: u32, scenario: impl AsyncFnOnce(&TestCluster)) {
+    let sim = Sim::new(1);
+    let application = |node: Builder| node.table::<Visits>(Durable).register::<Flag>();
+    let cluster = TestCluster::new(&sim, Shape::of(nodes), application);
+    sim.run_until(async {
+        cluster.form().await;
+        cluster.node(0).await.registers().set(KEY, &Flag {}).await.unwrap();
+        cluster.control().sleep(Duration::from_secs(2)).await;
+        scenario(&cluster).await;
+    });
+}
+
+/// Returns a request's result, which must come within [`BOUND`] of simulated time.
+async fn prompt<T>(cluster: &TestCluster, request: impl IntoFuture<Output = T>) -> T {
+    let began = cluster.control().elapsed();
+    let result = request.await;
+
+    let took = cluster.control().elapsed() - began;
+    assert!(took <= BOUND, "the request has taken {took:?}");
+    result
+}
+
+/// Returns the ways in which a coordinator is lost to an entry node.
+fn faults() -> [fn(&TestCluster, u32, u32); 3] {
+    [
+        |cluster, coordinator, _| cluster.kill(coordinator),
+        |cluster, coordinator, _| cluster.pause(coordinator),
+        |cluster, coordinator, entry| cluster.control().net().cut(entry, coordinator),
+    ]
+}
+
+#[test]
+fn an_update_that_cannot_be_repeated_avoids_a_coordinator_that_has_just_failed() {
+    for fault in faults() {
+        run(5, async |cluster| {
+            let position = position_of(&[KEY.as_bytes()]);
+            let entry = cluster.outsiders_of(position)[0];
+            let visits = cluster.node(entry).await.table::<Visits>();
+            visits.visit(KEY).await.unwrap();
+
+            fault(cluster, cluster.owners_of(position)[0], entry);
+            cluster.control().sleep(AFTER_FAULT).await;
+            prompt(cluster, visits.visit(KEY)).await.unwrap();
+
+            let coordinators = visits.by(KEY).await.unwrap();
+            assert_eq!((coordinators.len(), BTreeSet::from_iter(coordinators).len()), (2, 2));
+        });
+    }
+}
+
+#[test]
+fn a_write_to_a_register_avoids_a_coordinator_that_has_just_failed() {
+    for fault in faults() {
+        run(3, async |cluster| {
+            let owners = cluster.owners_of(Flag::position(KEY.as_bytes()));
+            let flags = cluster.node(owners[2]).await.registers::<Flag>();
+            let token = flags.set(KEY, &Flag {}).await.unwrap();
+
+            fault(cluster, owners[0], owners[2]);
+            cluster.control().sleep(AFTER_FAULT).await;
+
+            prompt(cluster, flags.replace(KEY, token, &Flag {})).await.unwrap();
+        });
+    }
+}
+
+#[test]
+fn a_distant_coordinator_is_not_taken_for_a_failed_one() {
+    run(5, async |cluster| {
+        let position = position_of(&[KEY.as_bytes()]);
+        let entry = cluster.outsiders_of(position)[0];
+        let one_way = Duration::from_millis(40);
+        let distant = Link { latency_min: one_way, latency_max: one_way, ..Link::perfect() };
+        for owner in cluster.owners_of(position) {
+            cluster.control().net().set_link(entry, owner, distant.clone());
+            cluster.control().net().set_link(owner, entry, distant.clone());
+        }
+
+        let visits = cluster.node(entry).await.table::<Visits>();
+        for pause_ms in [0, 0, 10, 100, 1_000, 10_000] {
+            cluster.control().sleep(Duration::from_millis(pause_ms)).await;
+            prompt(cluster, visits.visit(KEY)).await.unwrap();
+        }
+
+        let first_owner = cluster.node(cluster.owners_of(position)[0]).await.node();
+        assert_eq!(visits.by(KEY).await.unwrap(), [first_owner.0; 6]);
+    });
+}
+
+#[test]
+fn a_write_to_a_register_fails_at_once_if_its_majority_has_long_been_lost() {
+    let faults: [fn(&TestCluster); 2] = [
+        |cluster| cluster.kill(1),
+        |cluster| cluster.control().disk(1).set_sync_delay(Duration::from_secs(120)),
+    ];
+    for fault in faults {
+        run(3, async |cluster| {
+            let node = cluster.node(0).await;
+            fault(cluster);
+            node.table::<Visits>().visit(KEY).await.unwrap();
+            cluster.kill(2);
+            cluster.control().sleep(Duration::from_secs(20)).await;
+
+            let flags = node.registers::<Flag>();
+            assert_eq!(prompt(cluster, flags.set(KEY, &Flag {})).await, Err(RegisterError::Unavailable));
+        });
+    }
+}
