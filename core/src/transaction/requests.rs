@@ -58,6 +58,8 @@ pub(super) async fn send(
     operation: Operation,
 ) -> Result<Bytes, RegisterError> {
     tracing::trace!(?stage, key = ?target.at.key, "sending a transaction's request");
+    let target = &target.of_transaction();
+
     #[cfg(feature = "testing")]
     if let Some(stop) = super::TransactionState::of(shared).breakpoints.hit(stage, &target.at.key) {
         return stop.intercept(shared, target, operation).await;

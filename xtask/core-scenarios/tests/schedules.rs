@@ -84,6 +84,8 @@ fn an_answer_is_lost(restart: bool) -> (Result<u64, RequestError>, u64) {
             let position = position_of(&[KEY.as_bytes()]);
             let (coordinator, outsider) = (cluster.owners_of(position)[0], cluster.outsiders_of(position)[0]);
             let (control, counts) = (cluster.control(), cluster.node(outsider).await.table::<Count>());
+            // Only a coordinator that has just answered is sent an increment.
+            counts.update(KEY, Add { amount: 0 }).await.unwrap();
             control.net().block_ephemeral_ports();
             control.net().cut(coordinator, outsider);
             let loss = async {

@@ -5,7 +5,7 @@
 //! It is pure: its driver sends the attempts, and reports how each has ended. It keeps these invariants:
 //!
 //! * A request that can't be repeated goes to no further node once one may have run it.
-//! * Such a request goes only to a node that has just answered.
+//! * Such a request goes only to a node that has just answered, unless its caller can recover from an unknown outcome.
 //! * Slowness causes a further attempt only if the hedge budget pays for it.
 
 mod contact;
@@ -56,6 +56,8 @@ pub enum Repetition {
     Never,
     /// A question for the outcome, to the same node.
     AskOutcome,
+    /// Whatever the caller's own protocol does about an unknown outcome. The route ends as soon as the node is silent.
+    ByCaller,
     /// An attempt on another node, once the first is lost or the request's patience has ended.
     AfterPatience,
     /// The same, and as soon as the first is silent. A node that was only paused still runs its attempt afterwards.
@@ -221,8 +223,9 @@ impl Route {
 
     /// Decides about the attempt in flight. After `patience` it counts as late, even if its node answers probes.
     pub fn watch(&mut self, candidates: &[NodeId], patience: Duration, node: &mut impl RoutingNode) -> Watch {
-        let is_repeatable = self.is_repeatable();
-        let (Phase::Sent { attempt, at }, true) = (&mut self.phase, is_repeatable) else {
+        let heeds_silence = self.heeds_silence();
+        let may_leave = heeds_silence || self.is_repeatable();
+        let (Phase::Sent { attempt, at }, true) = (&mut self.phase, may_leave) else {
             return Watch::ToTheEnd;
         };
         let peer = attempt.node;
@@ -230,7 +233,6 @@ impl Route {
         let now = node.now();
         let sent = *at.get_or_insert(now);
         let late_at = sent + patience;
-        let heeds_silence = self.heeds_silence();
         let contact = node.contact(peer);
         if now == sent {
             return Watch::Until(if heeds_silence {
@@ -249,8 +251,8 @@ impl Route {
 
         let is_silent = heeds_silence && contact.is_silent(now, node.slowdown());
         if is_silent || now >= late_at {
-            let may_leave = has_alternative && now < self.rules.deadline && self.hedge(node);
-            return if may_leave { Watch::Leave } else { Watch::Until(now + LOOK_EVERY) };
+            let leaves = has_alternative && now < self.rules.deadline && self.hedge(node);
+            return if leaves { Watch::Leave } else { Watch::Until(now + LOOK_EVERY) };
         }
         if !heeds_silence || !has_alternative {
             return Watch::Until(late_at);
@@ -454,6 +456,7 @@ impl Route {
 
     /// Whether the request leaves a node that falls silent. If so, it need not probe the node beforehand.
     fn heeds_silence(&self) -> bool {
-        self.rules.repetition == Repetition::AfterSilence && !self.rules.is_exclusive
+        matches!(self.rules.repetition, Repetition::ByCaller | Repetition::AfterSilence)
+            && !self.rules.is_exclusive
     }
 }

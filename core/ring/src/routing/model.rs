@@ -299,6 +299,19 @@ fn any_other_request_suffers_only_if_it_began_within_50_ms_of_the_fault() {
 }
 
 #[test]
+fn a_caller_that_recovers_by_itself_learns_of_silence_within_300_ms() {
+    for mut rng in seeds() {
+        let mut node = failing_node(&mut rng);
+        for request in play(&mut node, &mut rng, |node| node.rules(Repetition::ByCaller)) {
+            let (ended_ms, has_succeeded) = request.end.unwrap();
+
+            assert!(ended_ms - request.began_ms <= 300, "at {}: {node:?}", request.began_ms);
+            assert!(request.receivers.len() == 1 && (has_succeeded || request.route.may_have_run()));
+        }
+    }
+}
+
+#[test]
 fn an_exclusive_request_stays_with_a_silent_node_until_it_is_marked_down() {
     for mut rng in seeds() {
         let mut node = failing_node(&mut rng);

@@ -61,17 +61,32 @@ pub struct Target {
     /// If present, this node first tries to run an update's rounds itself.
     pub own_rounds: Option<OwnRounds>,
     caller: Caller,
+    is_of_transaction: bool,
 }
 
 impl Target {
     pub fn new(service: usize, at: RowKey, n: u8, deadline: Instant) -> Self {
-        Self { service, at, n, deadline, own_rounds: None, caller: Caller::default() }
+        Self {
+            service,
+            at,
+            n,
+            deadline,
+            own_rounds: None,
+            caller: Caller::default(),
+            is_of_transaction: false,
+        }
     }
 
     /// Makes the writes to the register part of a client's request.
     pub fn for_origin(self, origin: &RequestOrigin) -> Self {
         let attempt = origin.attempt().map(|(id, number)| CallAttempt::new(id, number));
         Self { caller: Caller { sender: origin.sender(), attempt }, ..self }
+    }
+
+    /// Makes the operations steps of a transaction, which recovers from an unknown outcome by itself. They then spend no
+    /// round trip on a probe.
+    pub fn of_transaction(&self) -> Self {
+        Self { is_of_transaction: true, ..self.clone() }
     }
 
     /// Returns the caller of an operation. A write that meets a lock also reads and releases, which nobody abandons.

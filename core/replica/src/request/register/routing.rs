@@ -6,7 +6,9 @@
 use super::{MAJORITY_WAIT, Operation, RETRY_PAUSE, RegisterError, Target, coordinator, lock_queue};
 use crate::{
     caspaxos::{CallAttempt, message},
-    dispatch::{Caller, Outgoing, PeerStatus, QueuedOperation, Shared, forwarding::WANTS_ROW_SIZE},
+    dispatch::{
+        Caller, Outgoing, PeerStatus, QueuedOperation, Shared, SizeClass, forwarding::WANTS_ROW_SIZE,
+    },
     reply::{Failure, FailureCode, Outcome, PendingReply, ReplyTo},
     request::{
         RequestError, meter,
@@ -52,14 +54,16 @@ pub(super) async fn route(
     target: &Target,
     operation: &Operation,
 ) -> Result<Bytes, RegisterError> {
+    // A probe may wait behind the bytes of a large operation, so silence proves nothing then.
+    let repetition = match SizeClass::of(&operation.body) {
+        _ if operation.message == message::GET => Repetition::AfterSilence,
+        SizeClass::Small if target.is_of_transaction => Repetition::ByCaller,
+        _ => Repetition::Never,
+    };
     let rules = RouteRules {
         me: shared.me,
         deadline: target.deadline,
-        repetition: if operation.message == message::GET {
-            Repetition::AfterSilence
-        } else {
-            Repetition::Never
-        },
+        repetition,
         is_exclusive: false,
         start_wait: MAJORITY_WAIT,
         retry_pause: RETRY_PAUSE,
@@ -136,8 +140,9 @@ impl Routed for RoutedOperation<'_> {
         }
     }
 
-    fn failure(&mut self, last: Option<RegisterError>, _may_have_run: bool) -> RegisterError {
+    fn failure(&mut self, last: Option<RegisterError>, may_have_run: bool) -> RegisterError {
         match last {
+            _ if may_have_run && self.operation.message != message::GET => RegisterError::Unknown,
             None | Some(RegisterError::Unavailable) => {
                 self.refusal.take().unwrap_or(RegisterError::Unavailable)
             }
