@@ -150,6 +150,7 @@ impl From<Error> for Refusal {
                     .with(header::RETRY_AFTER, HeaderValue::from_static("1"))
             }
             Error::Riak(error) => Self::of_riak(error),
+            Error::ConsistentWriteUnknown => Self::timed_out(error),
             Error::Feed(error) => feeds::refusal(&error),
             Error::Transaction(error) => Self::new(transaction::status(&error, code), format!("{error}\n")),
             Error::Item { index, source } => {
@@ -228,6 +229,11 @@ impl Refusal {
         }
     }
 
+    /// Returns Riak's timeout, which clients match, with the true cause on a line of its own.
+    fn timed_out(cause: impl std::fmt::Display) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, format!("request timed out\n{cause}\n"))
+    }
+
     fn nothing_to_remove(what: &str, name: &[u8]) -> Self {
         let name = String::from_utf8_lossy(name);
         let text = format!(
@@ -261,6 +267,10 @@ impl Refusal {
                 refusal.text.to_mut().extend(failures.iter().map(|(_, failure)| format!("{failure}\n")));
                 refusal
             }
+            // A consistent key without a majority fails with this, often at once.
+            RequestError::Timeout { need: 1, have: 0 } => {
+                Self::timed_out("too few of the key's replicas are available")
+            }
             RequestError::KeyTooLong { .. } => Self::bad_request(format!("{error}\n")),
             other => request_error(other, side).into(),
         }
@@ -274,6 +284,24 @@ mod tests {
     fn told(refusal: impl Into<Refusal>) -> (u16, String) {
         let refusal = refusal.into();
         (refusal.status.as_u16(), refusal.text.into_owned())
+    }
+
+    #[test]
+    fn a_consistent_key_fails_with_riaks_timeout_and_the_cause() {
+        let unavailable = rondel_core::register::RegisterError::Unavailable.into_request_error();
+        let errors = [
+            (Error::ConsistentWriteUnknown, "was lost"),
+            (Error::Request(unavailable, Side::Read), "too few"),
+        ];
+
+        for (error, cause) in errors {
+            assert_eq!(error.code(), ErrorCode::Timeout);
+            let (status, text) = told(error);
+            assert!(
+                status == 503 && text.starts_with("request timed out\n") && text.contains(cause),
+                "{text}"
+            );
+        }
     }
 
     #[test]

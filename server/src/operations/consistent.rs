@@ -3,7 +3,6 @@
 use super::{Delete, Error, Needs, Operation, Put, Services};
 use crate::riak::context;
 use rondel_kv::{DeleteOptions, Deleted, Preconditions, PutError, RequestError, Stored};
-use rondel_proto::riak::RiakError;
 
 /// A put or delete in a consistent bucket, with preconditions that are checked atomically with it.
 pub(crate) struct Conditional<W> {
@@ -68,7 +67,7 @@ fn write_error(error: impl Into<Error>) -> Error {
         Error::Write(PutError::MatchFound | PutError::Modified | PutError::NotFound) => {
             Error::ConditionFailed
         }
-        Error::Request(RequestError::Unknown, _) => RiakError::Timeout.into(),
+        Error::Request(RequestError::Unknown, _) => Error::ConsistentWriteUnknown,
         other => other,
     }
 }

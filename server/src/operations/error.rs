@@ -54,6 +54,11 @@ pub(crate) enum Error {
     /// The condition of a write in a consistent bucket does not hold. The write will never take effect.
     #[error("failed")]
     ConditionFailed,
+    /// A write in a consistent bucket may take effect. Riak's clients expect a timeout.
+    #[error(
+        "the node that ran the write was lost, or no majority confirmed the write: it may still take effect"
+    )]
+    ConsistentWriteUnknown,
     /// A transaction has failed.
     #[error(transparent)]
     Transaction(TransactError),

@@ -21,6 +21,7 @@ impl Error {
             Self::Bad(_) | Self::Context(_) | Self::Query(_) | Self::DefaultType => ErrorCode::InvalidRequest,
             Self::HoldsDataType(_) => ErrorCode::WrongDataType,
             Self::ValueTooLarge(_) => ErrorCode::TooLarge,
+            Self::ConsistentWriteUnknown => ErrorCode::Timeout,
             Self::ConditionFailed => ErrorCode::Conflict,
             Self::Riak(error) => error.code().unwrap_or(ErrorCode::OutcomeUnknown),
             Self::Name(error) => of_name(error),

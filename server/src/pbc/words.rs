@@ -11,6 +11,7 @@ impl From<Error> for RiakError {
         match error {
             Error::Name(name) => name_error(name),
             Error::Riak(error) => error,
+            Error::ConsistentWriteUnknown => Self::Timeout,
             Error::Request(request, side) => request_error(request, side),
             Error::Write(PutError::TooLarge { .. }) | Error::ValueTooLarge(_) => Self::TooLarge,
             Error::Write(PutError::TooManySiblings { .. }) => Self::TooManySiblings,

@@ -6,6 +6,7 @@ use rondel_core::{
     node::Builder,
     prelude::*,
     register::{Register, RegisterError},
+    request::Options,
     ring::position_of,
     testing::{Link, Shape, Sim, TestCluster},
 };
@@ -131,6 +132,19 @@ fn a_distant_coordinator_is_not_taken_for_a_failed_one() {
 
         let first_owner = cluster.node(cluster.owners_of(position)[0]).await.node();
         assert_eq!(visits.by(KEY).await.unwrap(), [first_owner.0; 6]);
+    });
+}
+
+#[test]
+fn a_missed_quorum_names_the_members() {
+    run(3, async |cluster| {
+        let visits = cluster.node(0).await.table::<Visits>();
+        cluster.kill(2);
+
+        let error =
+            visits.by(KEY).options(Options { owners: Need::All, ..Options::default() }).await.unwrap_err();
+
+        assert!(error.to_string().contains("on node-2"), "{error}");
     });
 }
 

@@ -16,6 +16,7 @@
 
 mod ask;
 mod calls;
+mod causes;
 mod corrupt;
 mod cover;
 #[doc(hidden)]

@@ -127,13 +127,13 @@ pub enum RequestError {
         replicas: u8,
     },
     /// The quorum can't be reached. An update may have reached some replicas, and is not rolled back.
-    #[error("only {have} of {need} {} answered{}", of_what(*requirement), because(failures))]
+    #[error("the request needs {need} {}, and too many of them are down or have failed{}", of_what(*requirement), super::causes::describe(failures))]
     Unmet {
         /// The requirement that was not met.
         requirement: Requirement,
         /// The number of answers required.
         need: u8,
-        /// The number of answers counted.
+        /// The number of answers counted when the quorum became impossible. Further replicas may be healthy.
         have: u8,
         /// The failures of individual replicas.
         failures: Vec<(NodeId, Failure)>,
@@ -202,14 +202,6 @@ fn of_what(requirement: Requirement) -> &'static str {
         Requirement::Owners => "owners",
         Requirement::Durable => "durable replicas",
         Requirement::Nodes => "nodes",
-    }
-}
-
-fn because(failures: &[(NodeId, Failure)]) -> String {
-    let each = failures.iter().map(|(node, failure)| format!("node {node}: {failure}"));
-    match each.collect::<Vec<_>>().join("; ") {
-        none if none.is_empty() => none,
-        all => format!(" ({all})"),
     }
 }
 

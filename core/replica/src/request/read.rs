@@ -429,8 +429,11 @@ impl Reading {
         failures.extend(self.consulted.failures());
         if !owners.iter().any(|owner| self.reach.up(*owner)) {
             let down =
-                |owner| (owner, Failure::because(FailureCode::Unreachable, "it owns the key, and is down"));
+                |owner| (owner, Failure::because(FailureCode::Unreachable, "which owns the key and is down"));
             failures.extend(owners.into_iter().map(down));
+        }
+        if let Some(topology) = self.shared.topology() {
+            failures = super::causes::named(&topology, failures);
         }
         RequestError::unmet(unmet, failures)
     }

@@ -115,7 +115,10 @@ pub(super) async fn quorum(
             Verdict::Impossible(unmet) => {
                 let failures =
                     asking.asks.into_iter().filter_map(|ask| Some((ask.node, ask.outcome?.err()?)));
-                return Err(RequestError::unmet(unmet, failures.collect()));
+                return Err(RequestError::unmet(
+                    unmet,
+                    super::causes::named(&plan.topology, failures.collect()),
+                ));
             }
             Verdict::Waiting => {}
         }

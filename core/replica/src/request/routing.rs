@@ -77,6 +77,7 @@ pub async fn update(
     if let Err(RequestError::Unmet { failures, .. }) = &mut outcome {
         let disks = shared.disk_failures(topology);
         failures.retain(|(node, _)| disks.iter().all(|(sick, _)| sick != node));
+        *failures = super::causes::named(topology, std::mem::take(failures));
         failures.extend(disks);
     }
     outcome

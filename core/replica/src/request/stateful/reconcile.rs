@@ -99,6 +99,7 @@ async fn read_quorum(command: &Command<'_>) -> Result<Vec<(SlotOwner, Value)>, R
 
         let is_soon_ready = failures.iter().any(|(_, failure)| failure.code == FailureCode::NotReady);
         if !is_soon_ready || shared.env.now() + 2 * ASK_AGAIN >= plan.deadline {
+            let failures = crate::request::causes::named(&topology, failures);
             return Err(RequestError::Unmet { requirement: Requirement::Need, need: least, have, failures });
         }
         shared.env.sleep(ASK_AGAIN).await;

@@ -86,7 +86,10 @@ pub(super) async fn replicate(
             }
             Ok(Some(Copy::Hint(node))) => _ = hint_holders.insert(node),
             Ok(Some(Copy::Failed(node, failure))) => failures.push((node, failure)),
-            Ok(None) => return Err(RequestError::Unmet { requirement, need, have, failures }),
+            Ok(None) => {
+                let failures = crate::request::causes::named(&plan.topology, failures);
+                return Err(RequestError::Unmet { requirement, need, have, failures });
+            }
             Err(_) => return Err(RequestError::Timeout { need, have }),
         }
     }
