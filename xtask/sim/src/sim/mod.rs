@@ -33,6 +33,8 @@ use std::{
 const FAILURES_MAX: usize = 5;
 /// A sweep of this many seeds with wrong clocks must judge every property of time.
 const JUDGING_RUNS_MIN: u64 = 20;
+/// A sweep of this many combined seeds must judge the latency of every kind of request, and during every event.
+const LATENCY_RUNS_MIN: u64 = 40;
 
 /// What to simulate.
 #[derive(Args)]
@@ -185,6 +187,7 @@ fn one(options: &Options, seed: u64) -> anyhow::Result<()> {
     }
     if options.combined {
         print_table(&timed.report.course.judged);
+        print_table(&timed.report.course.latency_counts);
         print_table(&timed.report.course.time_counts);
         println!("{}", timed.report.course.attempts);
         let mut reach = combined::SweepReach::default();
@@ -234,6 +237,7 @@ fn many(options: &Options) -> anyhow::Result<()> {
     }
     if options.combined {
         print_table(&swept.judged);
+        print_table(&swept.latency_counts);
         print_table(&swept.time_counts);
         println!("{}", swept.attempts);
         println!("{}", swept.reach);
@@ -259,6 +263,11 @@ fn many(options: &Options) -> anyhow::Result<()> {
     let must_judge_all = options.selection.has_wrong_clocks() && swept.runs >= JUDGING_RUNS_MIN;
     if let Some(check) = swept.time_counts.unjudged().filter(|_| must_judge_all) {
         bail!("the oracle of wrong clocks has not judged {check}");
+    }
+
+    let must_judge_all = options.combined && swept.runs >= LATENCY_RUNS_MIN;
+    if let Some(check) = swept.latency_counts.unjudged().filter(|_| must_judge_all) {
+        bail!("the oracle of latency has not judged {check}");
     }
     replayed
 }

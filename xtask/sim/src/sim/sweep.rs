@@ -1,7 +1,7 @@
 //! Runs many seeds, on one thread per CPU.
 
 use super::{
-    combined::{AttemptCounts, JudgedCounts, SweepReach, TimeCounts},
+    combined::{AttemptCounts, JudgedCounts, LatencyCounts, SweepReach, TimeCounts},
     pairs::Table,
     plan::Plan,
     run::{Report, run},
@@ -61,6 +61,7 @@ pub(super) struct SweepReport {
     pub(super) met: Table,
     pub(super) register_outcomes: Counts,
     pub(super) judged: JudgedCounts,
+    pub(super) latency_counts: LatencyCounts,
     pub(super) time_counts: TimeCounts,
     pub(super) attempts: AttemptCounts,
     pub(super) reach: SweepReach,
@@ -188,6 +189,7 @@ impl SweepReport {
         self.runs += 1;
         self.met.add(report.course.met.iter().copied());
         self.judged.merge(&report.course.judged);
+        self.latency_counts.merge(&report.course.latency_counts);
         self.time_counts.merge(&report.course.time_counts);
         self.attempts += report.course.attempts;
         self.register_outcomes += report.course.register_outcomes;

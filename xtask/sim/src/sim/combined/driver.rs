@@ -1,7 +1,7 @@
 //! Performs the episodes of a run in order, runs clients during them, and checks the cluster after each.
 
 use super::{
-    Episode, Focus, JudgedCounts, Scenario,
+    Episode, Focus, JudgedCounts, LatencyCounts, Scenario,
     archive::{Archive, form_remote},
     backup::Backup,
     bank::Bank,
@@ -53,6 +53,7 @@ pub(super) struct Driver {
     pub(super) next_node: u32,
     pub(super) probes: Probes,
     pub(super) judged: JudgedCounts,
+    pub(super) latency_counts: LatencyCounts,
     pub(super) time_counts: TimeCounts,
     /// The history of a run on objects.
     pub(super) operations: Vec<Operation>,
@@ -77,6 +78,7 @@ pub(in crate::sim) async fn play(sim: &Sim, plan: &Plan, course: &Mutex<Course>)
         next_node: scenario.shape.nodes,
         probes: Probes::new(sim.control()),
         judged: JudgedCounts::default(),
+        latency_counts: LatencyCounts::default(),
         time_counts: TimeCounts::default(),
         operations: Vec::new(),
     };
@@ -95,6 +97,7 @@ pub(in crate::sim) async fn play(sim: &Sim, plan: &Plan, course: &Mutex<Course>)
     course.operations = std::mem::take(&mut driver.operations);
     course.judged = driver.judged.clone();
     course.reach = run.reach.lock().clone();
+    course.latency_counts = driver.latency_counts.clone();
     course.time_counts = driver.time_counts.clone();
     course.register_histories = driver.site.ledger().registers.clone();
     course.register_outcomes = Counts::of(course.register_histories.values().flatten());
@@ -163,6 +166,8 @@ impl Driver {
             Box::pin(self.perform_finale(finale, chains.as_mut())).await?;
         }
         let site = self.site.clone();
+        let events = Box::pin(self.check_latency());
+        site.with_entities(None, Box::pin(site.with_table(None, events))).await?;
         let audited = site.with_deleted_entities(Box::pin(self.audit())).await;
         audited.map_err(|violation| format!("at the end: {violation}"))?;
         for finale in late {

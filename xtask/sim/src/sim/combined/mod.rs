@@ -41,7 +41,7 @@ mod touches;
 mod workloads;
 
 pub(super) use attempts::AttemptCounts;
-pub(super) use availability::JudgedCounts;
+pub(super) use availability::{JudgedCounts, LatencyCounts};
 pub(super) use driver::play;
 use episodes::Episode;
 pub(super) use episodes::{draw_automation, draw_links, draw_registers, draw_vnodes};

@@ -7,7 +7,7 @@ use super::{
     work::{Answers, Phase, Work, bucket, key_of, name_of},
 };
 use crate::sim::{
-    combined::{AttemptCounts, JudgedCounts, SeedReach, TimeCounts},
+    combined::{AttemptCounts, JudgedCounts, LatencyCounts, SeedReach, TimeCounts},
     history,
     operator::{self, Change},
     plan::Plan,
@@ -73,6 +73,7 @@ pub(crate) struct Course {
     pub(crate) operations: Vec<history::Operation>,
     /// The requests of a combined run that had to succeed.
     pub(crate) judged: JudgedCounts,
+    pub(crate) latency_counts: LatencyCounts,
     pub(crate) time_counts: TimeCounts,
     pub(crate) attempts: AttemptCounts,
     pub(crate) reach: SeedReach,

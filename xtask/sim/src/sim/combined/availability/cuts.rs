@@ -257,7 +257,7 @@ impl Cut {
 }
 
 /// Sends a restored cluster's first transaction, which needs all members and so can't be judged during a fault.
-async fn enable_transactions(site: &Site) -> CheckResult {
+pub(super) async fn enable_transactions(site: &Site) -> CheckResult {
     let Some(bank) = site.bank() else { return Ok(()) };
     let node = site.first_node().await?;
     if node.cluster.uses_transactions() {
