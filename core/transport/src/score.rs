@@ -11,6 +11,12 @@ const HEDGE_DELAY_MIN: Duration = Duration::from_millis(5);
 const HEDGE_DELAY_FIRST: Duration = Duration::from_millis(50);
 /// Maximum hedge delay.
 const HEDGE_DELAY_MAX: Duration = Duration::from_secs(1);
+/// A response that takes longer than this, and than the hedge delay, may have waited for a stall to end.
+const STALL_MIN: Duration = Duration::from_millis(100);
+/// A peer is slow, and has not merely stalled, if a request that is sent within this time after a stall is late too.
+const STALL_REPEATS_WITHIN: Duration = Duration::from_secs(5);
+/// The samples below which the hedge delay is [`HEDGE_DELAY_FIRST`].
+const SAMPLES_MIN: u32 = 8;
 /// Requests that are sent within this time of the first form a burst, which usually leaves in one datagram.
 const BURST_WITHIN: Duration = Duration::from_micros(500);
 /// The most requests in a burst. It bounds the reads that a peer receives before its silence counts against it.
@@ -47,6 +53,8 @@ pub struct Score {
     /// Count and mean latency of writes alone, which every owner receives regardless of its speed.
     writes: u32,
     write_us: f32,
+    /// When the first response arrived that the latest stall had delayed.
+    stall_ended: Option<Instant>,
 }
 
 impl Score {
@@ -68,6 +76,22 @@ impl Score {
             self.mean_us += (sample_us - self.mean_us) / 32.0;
         }
         self.answers = self.answers.saturating_add(1);
+    }
+
+    /// Notes a response, and returns whether a single stall of either node or of the link explains its latency.
+    ///
+    /// A stall delays all requests in flight, and says nothing about later ones. As samples, they would raise the hedge delay to
+    /// its maximum, just when the next failure is most likely.
+    pub fn note_stall(&mut self, sent: Instant, now: Instant) -> bool {
+        let latency = now.saturating_duration_since(sent);
+        if self.answers < SAMPLES_MIN || latency <= STALL_MIN || latency <= self.hedge_delay() {
+            return false;
+        }
+
+        let is_recent = |ended: &Instant| sent < *ended + STALL_REPEATS_WITHIN;
+        let ended = self.stall_ended.filter(is_recent).unwrap_or(now);
+        self.stall_ended = Some(ended);
+        sent < ended
     }
 
     /// Records the latency of a write.
@@ -100,7 +124,7 @@ impl Score {
 
     /// Returns about the peer's p99 latency: the mean plus four deviations.
     pub fn hedge_delay(&self) -> Duration {
-        if self.answers < 8 {
+        if self.answers < SAMPLES_MIN {
             return HEDGE_DELAY_FIRST;
         }
         let delay = Duration::from_secs_f32((self.mean_us + 4.0 * self.deviation_us) / 1e6);
@@ -143,6 +167,19 @@ mod tests {
             slow.hedge_delay() > Duration::from_millis(35) && slow.hedge_delay() < Duration::from_millis(200)
         );
         assert_eq!(stuck.hedge_delay(), HEDGE_DELAY_MAX);
+    }
+
+    #[test]
+    fn the_requests_of_one_stall_are_no_samples_but_later_slow_ones_are() {
+        let mut score = Score::default();
+        (0..100).for_each(|_| score.answered(Some(Duration::from_millis(1))));
+        let began = crate::testing::Sim::new(0).now();
+        let at = |ms| began + Duration::from_millis(ms);
+
+        assert!(!score.note_stall(at(0), at(90)));
+        assert!(score.note_stall(at(100), at(3_000)) && score.note_stall(at(2_500), at(3_001)));
+        assert!(!score.note_stall(at(3_001), at(3_500)), "the peer is still slow");
+        assert!(score.note_stall(at(60_000), at(61_000)), "this is another stall");
     }
 
     #[test]

@@ -438,7 +438,8 @@ impl Shared {
             let after = timed.then(|| now.saturating_duration_since(sent));
             {
                 let mut score = shared.peers.scores.entry((to, class)).or_default();
-                score.answered(after);
+                let has_stalled = timed && class == SizeClass::Small && score.note_stall(sent, now);
+                score.answered(after.filter(|_| !has_stalled));
                 after.filter(|_| is_write).into_iter().for_each(|after| score.wrote(after));
             }
             if outcome.is_ok() {

@@ -106,6 +106,11 @@ impl PeerStatus {
         self.up && self.came_back.is_some_and(|back| now.saturating_duration_since(back) < SEEN_BY_ALL_WITHIN)
     }
 
+    /// As [`Self::is_just_back`], but also after the first contact, as when this node has restarted.
+    pub(crate) fn is_newly_up(&self, now: Instant) -> bool {
+        self.is_just_back(now) || self.up_since.is_some_and(|since| now < since + SEEN_BY_ALL_WITHIN)
+    }
+
     /// Whether hints from an outage are waiting for the peer. Hedged writes leave a few hints for healthy members too.
     pub fn is_catching_up(&self, now: Instant) -> bool {
         let has_caught_up =

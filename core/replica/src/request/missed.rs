@@ -119,6 +119,11 @@ impl HintReports {
         self.0.get(&owner).is_none_or(|kept| kept.uncompared.overlaps(Arcs::of(partition)))
     }
 
+    /// Returns the ranges that a member has reported as not compared since its last absence.
+    pub fn uncompared(&self, member: NodeId) -> Arcs {
+        self.0.get(&member).map_or(Arcs::NONE, |kept| kept.uncompared)
+    }
+
     /// Returns whether a member that is up, and not in `but`, holds hints for `owner` in `partition`.
     pub(crate) fn is_owed_here(&self, owner: NodeId, partition: Partition, but: &[NodeId]) -> bool {
         let at = Arcs::of(partition);

@@ -10,6 +10,7 @@ mod consult;
 mod fast;
 mod hedge;
 mod repair;
+mod silence;
 
 use super::{
     loss::{LOOK_EVERY, LOST_MAX, is_of_a_lost_node},
@@ -193,6 +194,10 @@ struct Reading {
     /// A newer partition version than that of `list`, and the node that reported it.
     overtaken: Option<(Ver, NodeId)>,
     answers: Inbox<Incoming>,
+    /// When the latest request was sent.
+    last_sent_at: Instant,
+    /// Stale responses have been counted without one [silent](silence) node.
+    has_passed_over: bool,
 }
 
 struct ReplicaRequest {
@@ -290,6 +295,8 @@ impl Reading {
             consulted: Consulted::default(),
             overtaken: None,
             answers: Inbox::default(),
+            last_sent_at: shared.env.now(),
+            has_passed_over: false,
         })
     }
 
@@ -301,9 +308,14 @@ impl Reading {
                 return Err(self.unmet(OWNER_LOST));
             }
             self.ask_disagreeing_holders();
+            self.pass_over_silent_node();
             match self.tally.verdict() {
                 // A node that may have a newer item is up, and can be retried shortly.
-                ReadVerdict::Found(_) if self.tally.is_settled_for() && self.has_lost_one_that_is_up() => {
+                ReadVerdict::Found(_)
+                    if self.tally.is_settled_for()
+                        && !self.has_passed_over
+                        && self.has_lost_one_that_is_up() =>
+                {
                     return Err(self.unmet(OWNER_LOST));
                 }
                 ReadVerdict::Found(_) if !self.awaits_item() && self.has_only_a_stale_tombstone() => {
@@ -327,6 +339,7 @@ impl Reading {
                 continue;
             }
             let wake = self.next_hedge().unwrap_or_else(|| env.now() + LOOK_EVERY).min(self.spec.deadline);
+            let wake = self.patience_ends().filter(|end| *end > env.now()).map_or(wake, |end| end.min(wake));
             match env.timeout_at(wake, self.answers.next()).await {
                 Ok(answer) => self.take(answer),
                 Err(_) if env.now() >= self.spec.deadline => {
@@ -470,14 +483,15 @@ impl Reading {
         self.fetch(self.asked.len() - 1, item_due);
     }
 
-    fn fetch(&self, index: usize, item: bool) {
+    fn fetch(&mut self, index: usize, item: bool) {
         let ReplicaRequest { node, owned, .. } = self.asked[index];
         let reply = self.answers.reply_to(index);
         self.send_fetch(node, owned, if item { 0 } else { flags::DIGEST }, reply);
     }
 
     /// Fetches from `node` as the owner of `slots`. With no slots, the node returns whatever it holds.
-    fn send_fetch(&self, node: NodeId, slots: u16, flags: u8, reply: ReplyTo) {
+    fn send_fetch(&mut self, node: NodeId, slots: u16, flags: u8, reply: ReplyTo) {
+        self.last_sent_at = self.shared.env.now();
         let message = self.spec.fetch(&self.shared, self.list.ver(), slots, flags);
         self.shared.send(node, self.spec.service, message, reply);
     }
@@ -551,7 +565,7 @@ impl Reading {
     }
 
     fn note_trust(&mut self, index: usize) -> Trust {
-        let trust = self.trust(index);
+        let trust = self.trust(index, None);
         self.asked[index].trust = Some(trust);
         trust
     }

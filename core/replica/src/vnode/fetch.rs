@@ -56,6 +56,9 @@ const IS_UNCOMPARED: u8 = 2;
 /// The hints are for this owner only.
 const IS_ALONE: u8 = 3;
 const IS_ALONE_AND_UNCOMPARED: u8 = 4;
+/// The hints of the first holder are for this owner only.
+const IS_ALONE_ON_FIRST: u8 = 5;
+const IS_ALONE_ON_FIRST_AND_UNCOMPARED: u8 = 6;
 
 /// Prepends a staleness report to a response: the status, the number of hint holders, and their ids.
 pub(crate) fn with_lack(lack: &StalenessReport, answer: &[u8]) -> Bytes {
@@ -67,6 +70,10 @@ pub(crate) fn with_lack(lack: &StalenessReport, answer: &[u8]) -> Bytes {
         StalenessReport { is_unsure: true, .. } => IS_UNSURE,
         _ if keepers.len() < lack.keepers.len() => IS_UNSURE,
         StalenessReport { is_uncompared: true, is_alone: true, .. } => IS_ALONE_AND_UNCOMPARED,
+        StalenessReport { is_uncompared: true, is_alone_on_first: true, .. } => {
+            IS_ALONE_ON_FIRST_AND_UNCOMPARED
+        }
+        StalenessReport { is_alone_on_first: true, .. } => IS_ALONE_ON_FIRST,
         StalenessReport { is_uncompared: true, .. } => IS_UNCOMPARED,
         StalenessReport { is_alone: true, .. } => IS_ALONE,
         _ => KNOWS,
@@ -87,10 +94,12 @@ pub(crate) fn take_lack(answer: &mut Bytes) -> Result<StalenessReport, Failure> 
     let (knows, count) = (answer.try_get_u8().map_err(bad)?, answer.try_get_u8().map_err(bad)?);
     let keepers = (0..count).map(|_| answer.try_get_u128_le().map(NodeId));
     let keepers = keepers.collect::<Result<_, _>>().map_err(bad)?;
-    let is_uncompared = matches!(knows, IS_UNCOMPARED | IS_ALONE_AND_UNCOMPARED);
+    let is_uncompared =
+        matches!(knows, IS_UNCOMPARED | IS_ALONE_AND_UNCOMPARED | IS_ALONE_ON_FIRST_AND_UNCOMPARED);
     let is_alone = matches!(knows, IS_ALONE | IS_ALONE_AND_UNCOMPARED);
-    let is_unsure = !matches!(knows, KNOWS | IS_UNCOMPARED | IS_ALONE | IS_ALONE_AND_UNCOMPARED);
-    Ok(StalenessReport { is_unsure, is_uncompared, keepers, is_alone })
+    let is_alone_on_first = matches!(knows, IS_ALONE_ON_FIRST | IS_ALONE_ON_FIRST_AND_UNCOMPARED);
+    let is_unsure = !(knows == KNOWS || is_uncompared || is_alone || is_alone_on_first);
+    Ok(StalenessReport { is_unsure, is_uncompared, keepers, is_alone, is_alone_on_first })
 }
 
 /// The row that a fetch has found.
@@ -154,6 +163,11 @@ mod tests {
             (StalenessReport { is_uncompared: true, ..kept_by(vec![NodeId(7)]) }, None),
             (StalenessReport { is_alone: true, ..kept_by(vec![NodeId(7)]) }, None),
             (StalenessReport { is_alone: true, is_uncompared: true, ..kept_by(vec![NodeId(7)]) }, None),
+            (StalenessReport { is_alone_on_first: true, ..kept_by(vec![NodeId(7), NodeId(2)]) }, None),
+            (
+                StalenessReport { is_alone_on_first: true, is_uncompared: true, ..kept_by(vec![NodeId(7)]) },
+                None,
+            ),
             (StalenessReport::default(), None),
             (
                 kept_by((0..300).map(NodeId).collect()),

@@ -166,6 +166,20 @@ impl ReadTally {
         }
     }
 
+    /// Records that an owner's response is as good as an up-to-date one, whether or not it was recorded as possibly stale.
+    /// `answer` is [`Answer::Found`] or a sure "not found".
+    #[doc(hidden)]
+    pub fn confirm(&mut self, id: AskId, answer: Answer) {
+        let Some((_, _, recorded)) = self.answers.iter_mut().find(|(ask, ..)| *ask == id) else {
+            return self.answered(id, answer);
+        };
+
+        *recorded = answer;
+        if answer == Answer::Found || self.rule.notfound_ok {
+            self.tally.acked(id);
+        }
+    }
+
     fn awaits_owners(&self) -> bool {
         self.tally.asks().any(|(_, ask)| ask.owned != 0 && is_open(ask))
     }
@@ -245,7 +259,7 @@ impl ReadTally {
             Verdict::Satisfied(achieved) if found != 0 => return ReadVerdict::Found(achieved),
             Verdict::Satisfied(_) => return self.denied(),
             // An owner that has not responded yet may have what the possibly stale ones lack.
-            Verdict::Impossible(_) if self.slots(is_behind) != 0 && self.awaits_owners() => {
+            Verdict::Impossible(_) if self.may_count_later() && self.awaits_owners() => {
                 return ReadVerdict::Waiting;
             }
             Verdict::Impossible(unmet) => Some(unmet),
@@ -270,6 +284,12 @@ impl ReadTally {
         } else {
             ReadVerdict::Unmet(unmet)
         }
+    }
+
+    /// Whether a possibly stale response may still count, once the other owners have responded.
+    fn may_count_later(&self) -> bool {
+        let is_doubted = |answer| matches!(answer, Answer::NotFound(absence) if absence != Absence::Sure);
+        self.slots(is_behind) != 0 || self.rule.notfound_ok && self.slots(is_doubted) != 0
     }
 
     /// Whether an item comes from a lost range, and only owners that have not responded know whether it was replaced.

@@ -350,6 +350,15 @@ fn an_owner_that_may_lack_what_it_acknowledged_is_as_good_as_a_stand_in() {
 }
 
 #[test]
+fn a_read_of_all_owners_waits_for_the_last_if_a_stale_one_lacks_the_item() {
+    let rule = ReadRule { notfound_ok: true, basic_quorum: false };
+    for stale in [AWAY, BEHIND, ALONE, HINTED] {
+        assert_eq!(read(Quorum::of(3, 3), rule, &[stale, FOUND]), ReadVerdict::Waiting, "{stale:?}");
+        assert!(matches!(read(Quorum::of(3, 3), rule, &[stale, FOUND, FOUND]), ReadVerdict::Found(_)));
+    }
+}
+
+#[test]
 fn reads_end_as_riaks_do() {
     let ok = ReadRule { notfound_ok: true, basic_quorum: false };
     let not_ok = ReadRule { notfound_ok: false, basic_quorum: false };

@@ -10,6 +10,8 @@ use crate::{
         reports::transfers::AskReport,
     },
     reply::{Failure, FailureCode},
+    request::missed,
+    ring::Arcs,
     topology::Topology,
     transport::Route,
 };
@@ -103,7 +105,16 @@ impl Operator<'_> {
             return Err(UnsafeStopError::NotYet(vec!["the cluster has not formed yet".to_owned()]));
         }
 
-        self.0.describe(state, RoomSurvey::default()).await.may_stop(node, is_current)
+        let shared = &self.0.shared;
+        let reports = async { missed::ask_all(shared, &*shared.topology()?).await.ok() };
+        let (reports, mut cluster) = join(reports, self.0.describe(state, RoomSurvey::default())).await;
+
+        // A member that does not report has a fault in the description.
+        for (member, description) in &mut cluster.members {
+            description.uncompared =
+                reports.as_ref().map_or(Arcs::NONE, |reports| reports.uncompared(*member));
+        }
+        cluster.may_stop(node, is_current)
     }
 }
 
@@ -179,6 +190,7 @@ impl Node {
                 keeps_hints_for: condition.map(|it| it.keeps_hints_for.clone()).unwrap_or_default(),
                 relayed: surroundings.get(&node).map(|it| it.relayed.clone()).unwrap_or_default(),
                 has_sole_replicas: condition.and_then(|it| it.store.sole_replicas()).or_else(|| heard.max()),
+                uncompared: Arcs::NONE,
                 stored_bytes: room.stored_bytes.get(&node).copied(),
                 spare_bytes: room.spare_bytes.get(&node).copied(),
             }

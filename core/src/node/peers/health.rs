@@ -446,6 +446,7 @@ impl Machines {
             let up = alive && !is_out && peer.services.as_ref().is_none_or(|services| !services.is_empty());
             if up && !peer.up {
                 shared.bulk.forget_failures(*node);
+                shared.transport.note_return(*node);
                 peer.up_since = Some(now);
                 // First contact does not count as a return from an outage.
                 peer.came_back = peer.heard.map_or(peer.came_back, |_| Some(now));

@@ -14,7 +14,7 @@ pub use obstacles::PlanObstacle;
 pub use stop::UnsafeStopError;
 
 use super::ReplicaFault;
-use crate::consensus::DecidedState;
+use crate::{consensus::DecidedState, ring::Arcs};
 use rondel_proto::id::NodeId;
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -42,6 +42,8 @@ pub(super) struct MemberDescription {
     pub(super) relayed: Vec<NodeId>,
     /// Whether the member has items with an `n_val` of 1, if that is known.
     pub(super) has_sole_replicas: Option<bool>,
+    /// The ranges that anti-entropy has not compared since the member's last absence. Only `may-stop` asks for them.
+    pub(super) uncompared: Arcs,
     pub(super) stored_bytes: Option<u64>,
     /// The free space beyond the disk's reserve.
     pub(super) spare_bytes: Option<u64>,

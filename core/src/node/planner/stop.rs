@@ -5,7 +5,7 @@ use crate::{
     caspaxos::Quorums,
     consensus::Presence,
     node::{REPLICAS_DEFAULT, ReplicaFault},
-    ring::{PartitionSlots, Phase, SlotEntry},
+    ring::{Arcs, Partition, PartitionSlots, Phase, SlotEntry},
 };
 use rondel_proto::id::NodeId;
 use std::collections::BTreeSet;
@@ -31,8 +31,11 @@ impl ClusterDescription {
         }
 
         let mut check = StopCheck { node, cluster: self, causes: BTreeSet::new(), lacks_redundancy: false };
-        let partitions = self.state.topology.placement.iter().flat_map(|placement| &placement.partitions);
-        partitions.for_each(|partition| check.partition(partition));
+        for (partition, slots) in self.state.topology.placement.iter().flat_map(|placement| placement.iter())
+        {
+            check.partition(slots);
+            check.comparisons(partition, slots);
+        }
         check.voters();
         check.hints();
         check
@@ -82,6 +85,24 @@ impl StopCheck<'_> {
                     _ => format!("{receiver} is receiving slots"),
                 });
             }
+        }
+    }
+
+    /// Reads wait for a silent owner unless another is up to date (docs/internals/stale-owners.md).
+    fn comparisons(&mut self, partition: Partition, slots: &PartitionSlots) {
+        let cluster = self.cluster;
+        let mut owners = BTreeSet::from_iter(slots.owners(REPLICAS_DEFAULT.into()).map(|owner| owner.node));
+        // A moving slot or a fault of the node can keep the others from comparing.
+        if !owners.remove(&self.node) || !slots.is_stable() || cluster.fault_of(self.node).is_some() {
+            return;
+        }
+
+        let is_uncompared =
+            |owner| cluster.members.get(owner).is_some_and(|it| it.uncompared.overlaps(Arcs::of(partition)));
+        if owners.iter().all(is_uncompared) {
+            let causes =
+                owners.iter().map(|owner| ReplicaFault::CatchingUp.describe(&cluster.name_of(*owner)));
+            self.causes.extend(causes);
         }
     }
 

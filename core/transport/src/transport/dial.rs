@@ -114,6 +114,7 @@ pub(super) async fn connect(
             }
             dialled => dialled,
         },
+        Some(direct) = after_return(shared, target) => return Ok(direct),
         detour = first_detour(shared, target, detours, &attempts) => detour,
         () = shared.env.sleep(shared.connect_timeout()) => return Err(DialError::Slow(target.addr)),
     };
@@ -129,6 +130,22 @@ pub(super) async fn connect(
             Ok(detour)
         }
     }
+}
+
+/// Dials again once the peer shows that it is back. The first attempt resends at growing intervals, and may be silent for a second.
+async fn after_return(shared: &Shared, target: Target) -> Option<Dialled> {
+    let remote = shared.peers.get(target.node?)?;
+    let began = shared.env.now();
+    remote.returned.notified().await;
+
+    // Two nodes often dial each other at the same time, and then need no second attempt.
+    let slowdown = shared.env.lag().slowdown();
+    shared.env.sleep_until(began + SECOND_ATTEMPT * slowdown).await;
+    shared.detours.spend(1, Priority::High, shared.env.now(), slowdown).then_some(())?;
+
+    let dialled = from_listener(shared, target).await.ok()?;
+    shared.detours.refund(1);
+    Some(dialled)
 }
 
 /// Returns the first detour that connects. It never completes if none does. `paid` counts the attempts.

@@ -335,6 +335,14 @@ impl Transport {
         }
     }
 
+    /// Reports that a peer is up again, so that a connection to it waits for no backoff.
+    #[doc(hidden)]
+    pub fn note_return(&self, peer: NodeId) {
+        if let Some(remote) = self.0.shared.peers.get(peer) {
+            remote.note_return();
+        }
+    }
+
     /// Whether the connection to a peer is up, needs no relay and has not stalled.
     #[doc(hidden)]
     pub fn is_direct(&self, peer: NodeId) -> bool {

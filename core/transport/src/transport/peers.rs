@@ -218,6 +218,8 @@ pub(super) struct Remote {
     last_common: Mutex<CommonMessages>,
     /// Notified when a dial would use this peer as a relay, but the link to it is a tunnel itself.
     pub(super) needed_as_relay: Notify,
+    /// Notified when the peer shows that it is back.
+    pub(super) returned: Notify,
 }
 
 /// A guard that lists an inbound connection with its peer while it is open.
@@ -227,6 +229,8 @@ impl Called {
     pub(super) fn by(remote: &Arc<Remote>, progress: &Arc<Progress>) -> Self {
         // The peer has probably abandoned its earlier connections, and no idle timeout closes them.
         remote.verify_callers();
+        remote.note_return();
+
         let mut callers = remote.callers.lock();
         remote.connections.fetch_add(1, Ordering::Relaxed);
         callers.push(progress.clone());
@@ -286,6 +290,7 @@ impl Remote {
             history: Mutex::default(),
             last_common: Mutex::default(),
             needed_as_relay: Notify::new(),
+            returned: Notify::new(),
         }
     }
 
@@ -319,6 +324,12 @@ impl Remote {
         let mut state = self.state.lock();
         state.attempts = 0;
         state.not_before = None;
+    }
+
+    /// Ends the backoff, and has the dials in progress try again at once.
+    pub(super) fn note_return(&self) {
+        self.state.lock().not_before = None;
+        self.returned.notify_waiters();
     }
 
     /// Updates the address and certificate. Returns whether the certificate changed.

@@ -24,6 +24,7 @@ mod lost_blocks;
 mod lost_files;
 mod old_copies;
 mod properties;
+mod returns;
 mod schedules;
 mod shapes;
 mod single;

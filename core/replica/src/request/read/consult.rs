@@ -40,6 +40,11 @@ impl Consulted {
         self.0.insert(keeper, Some(said));
     }
 
+    /// Returns the holders that have not responded yet.
+    pub(super) fn due(&self) -> impl Iterator<Item = NodeId> {
+        self.0.iter().filter(|(_, said)| said.is_none()).map(|(keeper, _)| *keeper)
+    }
+
     /// Returns the holders whose connection was lost.
     pub(super) fn lost(&self) -> impl Iterator<Item = NodeId> {
         let is_lost = |said: &Option<Result<(), Failure>>| matches!(said, Some(Err(failure)) if is_of_a_lost_node(failure));
@@ -52,14 +57,14 @@ impl Consulted {
 }
 
 impl Reading {
-    /// Returns the current trust in a replica's response, and asks any hint holder that must respond first.
-    pub(super) fn trust(&mut self, index: usize) -> Trust {
+    /// Returns the current trust in a replica's response, and asks any hint holder that must respond first. The read does not
+    /// wait for `silent`.
+    pub(super) fn trust(&mut self, index: usize, silent: Option<NodeId>) -> Trust {
         let (node, owned) = (self.asked[index].node, self.asked[index].owned);
         if owned == 0 {
             return Trust::Full;
         }
-        let StalenessReport { is_unsure, is_uncompared, mut keepers, is_alone } =
-            self.asked[index].lack.clone();
+        let StalenessReport { is_unsure, is_uncompared, mut keepers, .. } = self.asked[index].lack.clone();
         // The owner may not know that this node considered it down.
         if self.shared.handoff.hints.has_for(self.list.partition(), owned)
             && !keepers.contains(&self.shared.me)
@@ -76,7 +81,15 @@ impl Reading {
         };
         let (mut again, mut wait, mut gone) = (false, false, BTreeSet::new());
         for (at, keeper) in keepers.into_iter().enumerate().filter(|(_, keeper)| *keeper != node) {
-            match self.hear(keeper) {
+            let is_silent = Some(keeper) == silent;
+            match if is_silent { ConsultStatus::Failed } else { self.hear(keeper) } {
+                // A member that has only just appeared may have been cut off with a write that the owner can't know of.
+                ConsultStatus::Failed if is_silent && at >= named => {
+                    let is_new = |peer: &PeerStatus| peer.is_newly_up(self.shared.env.now());
+                    if trust == Trust::Full && self.shared.peers().get(&keeper).is_some_and(is_new) {
+                        trust = Trust::Uncompared;
+                    }
+                }
                 ConsultStatus::NotYet => wait = true,
                 // Only gossip named this holder, and the owner's own report takes precedence.
                 ConsultStatus::Failed
@@ -100,8 +113,8 @@ impl Reading {
             // reached only those.
             let seats = self.list.seats().iter().map(|seat| seat.member.node);
             gone.extend(seats.filter(|owner| !self.reach.up(*owner)));
-            trust =
-                if is_alone && !is_unsure && gone.len() == 1 { Trust::LackingAlone } else { Trust::Lacking };
+            let is_alone = gone.len() == 1 && gone.iter().all(|it| self.asked[index].lack.is_alone_on(*it));
+            trust = if is_alone && !is_unsure { Trust::LackingAlone } else { Trust::Lacking };
         }
         trust
     }

@@ -58,6 +58,8 @@ struct HintKnowledge {
     presumed: PresumedHolders,
     /// When the last absence ended, until its hints have arrived.
     back_at: Option<Instant>,
+    /// The members that were down in the last round of discovery.
+    down: Vec<NodeId>,
 }
 
 impl HintKnowledge {
@@ -100,6 +102,15 @@ pub struct StalenessReport {
     pub(crate) keepers: Vec<NodeId>,
     /// The hints are for this owner only, so the other owners have the writes.
     pub(crate) is_alone: bool,
+    /// That holds only for the first of `keepers`, which is down.
+    pub(crate) is_alone_on_first: bool,
+}
+
+impl StalenessReport {
+    /// Whether the other owners have the writes for which `holder` has hints.
+    pub(crate) fn is_alone_on(&self, holder: NodeId) -> bool {
+        self.is_alone || self.is_alone_on_first && self.keepers.first() == Some(&holder)
+    }
 }
 
 impl MissedWrites {
@@ -110,6 +121,7 @@ impl MissedWrites {
             comparisons: PendingComparisons::default(),
             presumed: PresumedHolders::default(),
             back_at: (!first_run).then_some(now),
+            down: Vec::new(),
         };
         if !first_run {
             known.mark_uncompared();
@@ -190,14 +202,20 @@ impl MissedWrites {
             return None;
         }
         let known = self.known.lock();
-        let kept = || known.hints().filter(|(_, hints)| hints.arcs.overlaps(at));
+        let mut kept = Vec::from_iter(known.hints().filter(|(_, hints)| hints.arcs.overlaps(at)));
+        // A coordinator reads from the holders that are up, so it matters most what one that is down has.
+        kept.sort_by_key(|(node, _)| !known.down.contains(node));
+
+        let is_unshared =
+            |hints: &HintRanges| known.presumed.nodes().is_empty() && !hints.shared.overlaps(at);
+        let is_alone = !kept.is_empty() && kept.iter().all(|(_, hints)| is_unshared(hints));
+        let first_down = kept.first().filter(|(node, _)| known.down.contains(node));
         let lack = StalenessReport {
             is_unsure: stood_still || known.discovery.stale_ranges().overlaps(at),
             is_uncompared: known.uncompared().overlaps(at),
-            keepers: kept().map(|(node, _)| node).collect(),
-            is_alone: known.presumed.nodes().is_empty()
-                && kept().next().is_some()
-                && !kept().any(|(_, hints)| hints.shared.overlaps(at)),
+            keepers: kept.iter().map(|(node, _)| *node).collect(),
+            is_alone,
+            is_alone_on_first: !is_alone && first_down.is_some_and(|(_, hints)| is_unshared(hints)),
         };
         (lack != StalenessReport::default()).then_some(lack)
     }
@@ -280,6 +298,7 @@ impl MissedWrites {
     /// others.
     pub(crate) fn heard(&self, round: Round, reports: &Reports, down: &[DownMember], now: Instant) {
         let mut known = self.known.lock();
+        known.down = down.iter().map(|member| member.node).collect();
         let was_down = known.discovery.apply(round, reports, now);
         if was_down {
             known.mark_uncompared();
