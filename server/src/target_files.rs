@@ -6,7 +6,7 @@
 use crate::DeliveryTargets;
 use metrics::{Recorder, describe_gauge, gauge};
 use parking_lot::Mutex;
-use rondel_core::env::Env;
+use rondel_core::env::{Env, disk_waits};
 use std::{
     io,
     path::{Path, PathBuf},
@@ -99,5 +99,6 @@ impl<T> TargetFile<T> {
 }
 
 fn read(path: &Path, read_text: ReadText) -> Result<String, String> {
+    disk_waits::note_io();
     read_text(path).map_err(|error| format!("{}: {error}", path.display()))
 }

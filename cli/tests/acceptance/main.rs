@@ -48,6 +48,7 @@ mod hostile;
 mod hot_keys;
 mod http;
 mod http_transactions;
+mod hung_disk;
 mod irreversible;
 mod links;
 mod locality;

@@ -34,6 +34,8 @@ pub use disk::{Disk, File, is_shortage};
 pub use lag::SchedulerLag;
 pub use pace::Pace;
 #[doc(hidden)]
+pub use parking_lot::disk_waits;
+#[doc(hidden)]
 pub use production::callers::expecting_member;
 #[doc(hidden)]
 pub use retry_budget::{BudgetLimits, Priority, RetryBudget};
@@ -50,6 +52,7 @@ pub use worker::{Worker, WorkerFailure, WorkerHealth, WorkerKind, WorkerPanicErr
 use callback::CallbackRegistry;
 use cluster_clock::ClusterClock;
 use futures_util::future::BoxFuture as ScopedFuture;
+use pin_project_lite::pin_project;
 use quinn::AsyncUdpSocket;
 use std::{
     fmt,
@@ -58,7 +61,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     pin::Pin,
     sync::{Arc, OnceLock},
-    task::Poll,
+    task::{Context, Poll},
     time::{Duration, Instant},
 };
 use worker::WorkerRegistry;
@@ -403,7 +406,7 @@ impl Env {
     ///
     /// Nothing notices if the task panics. Start work that lasts as long as the node through [`Env::worker`].
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> TaskHandle {
-        self.0.backend.spawn(name, Box::pin(task))
+        self.0.backend.spawn(name, Box::pin(RuntimeTask { task }))
     }
 
     /// Spawns a busy task. In production it gets a dedicated thread.
@@ -538,6 +541,23 @@ impl Env {
     #[must_use]
     pub fn disk(&self) -> Arc<dyn Disk> {
         self.0.backend.disk()
+    }
+}
+
+pin_project! {
+    /// A task that shares its thread with others, and so must not wait for a disk.
+    struct RuntimeTask<F> {
+        #[pin]
+        task: F,
+    }
+}
+
+impl<F: Future> Future for RuntimeTask<F> {
+    type Output = F::Output;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+        let _role = disk_waits::enter_runtime();
+        self.project().task.poll(context)
     }
 }
 

@@ -50,14 +50,13 @@ pub enum SpoolError {
 }
 
 impl Spool {
-    /// Returns the spool of a data directory, and removes the files of an earlier process. Call it once per node, before
-    /// the node serves. The spool leaves `disk_reserve_bytes` of the disk free.
+    /// Returns the spool of a data directory, and begins to remove the files of an earlier process. Call it once per
+    /// node. The spool leaves `disk_reserve_bytes` of the disk free.
     #[must_use]
     pub fn new(env: &Env, data_dir: &Path, disk_reserve_bytes: u64, recorder: &dyn Recorder) -> Self {
         let dir = data_dir.join("spool");
-        for path in env.disk().list(&dir).unwrap_or_default() {
-            remove(env, &path);
-        }
+        let threads = Arc::new(Semaphore::new(0));
+        env.spawn("spool cleanup", remove_earlier_files(env.clone(), dir.clone(), Arc::clone(&threads)));
 
         metrics::with_local_recorder(recorder, || {
             describe_gauge!(BYTES, Unit::Bytes, "Data of slow transfers in temporary files");
@@ -68,7 +67,7 @@ impl Spool {
                 disk_reserve_bytes,
                 next_file: AtomicU64::new(0),
                 usage: Mutex::default(),
-                threads: Arc::new(Semaphore::new(THREADS_MAX)),
+                threads,
                 turnstiles: Turnstiles::default(),
                 bytes: gauge!(BYTES),
                 failures: counter!(FAILURES),
@@ -151,6 +150,17 @@ impl Spool {
         let used = usage.get(client).copied().unwrap_or(0);
         if used + bytes <= free.saturating_sub(bytes) { Ok(usage) } else { Err(SpoolError::Full) }
     }
+}
+
+/// Empties the directory, and only then admits file operations, since new files reuse the old names.
+async fn remove_earlier_files(env: Env, dir: PathBuf, threads: Arc<Semaphore>) {
+    let owner = env.clone();
+    let remove_all =
+        move || owner.disk().list(&dir).unwrap_or_default().iter().for_each(|path| remove(&owner, path));
+
+    // This fails only while the node stops.
+    let _ = env.block(remove_all).await;
+    threads.add_permits(THREADS_MAX);
 }
 
 fn remove(env: &Env, path: &Path) {

@@ -623,7 +623,9 @@ impl Node {
         self.shared.master.end().await;
         self.consensus.driver.end().await;
         self.restore_state_files().await;
-        self.data.release();
+        let data = self.data.clone();
+        // If the work is lost, dropping the node releases the directory.
+        let _ = self.shared.env.block(move || data.release()).await;
         tracing::info!(node = %self.shared.me, "the node has stopped");
     }
 }

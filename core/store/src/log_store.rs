@@ -48,7 +48,7 @@ use queue::Queue;
 use rondel_env::{BoxFuture, Env, TaskHandle};
 use rondel_proto::{boxed, id::Position};
 use std::{
-    fmt, io,
+    fmt,
     ops::Range,
     path::{Path, PathBuf},
     sync::{
@@ -597,13 +597,7 @@ impl Store for LogStore {
     }
 
     fn set_aside(&self) -> Vec<PathBuf> {
-        let mut paths = self.log.aside.lock().clone();
-        // An operator may have removed the files since.
-        let disk = self.log.serving.env.disk();
-        paths.retain(|path| {
-            !disk.open(path, false).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
-        });
-        paths
+        self.log.aside.lock().clone()
     }
 
     fn stats(&self) -> StoreStats {

@@ -92,6 +92,8 @@ pub(super) struct RedbFile(Arc<Shared>);
 struct Shared {
     file: Arc<dyn File>,
     writing: Writing,
+    /// The file's length. redb asks for it when it opens the file, and makes every later change.
+    known_len: AtomicU64,
     /// Bytes written since the last writeback or fsync.
     burst: AtomicU64,
     /// Whether an fsync has failed. Earlier writes may be lost, and a later fsync would not report that.
@@ -102,7 +104,12 @@ struct Shared {
 impl RedbFile {
     pub(super) fn new(file: Arc<dyn File>, writing: Writing) -> Self {
         let (burst, failed, flaw) = (AtomicU64::new(0), AtomicBool::new(false), Arc::default());
-        Self(Arc::new(Shared { file, writing, burst, failed, flaw }))
+        Self(Arc::new(Shared { file, writing, known_len: AtomicU64::new(0), burst, failed, flaw }))
+    }
+
+    /// Returns the file's length without asking the disk.
+    pub(super) fn known_len(&self) -> u64 {
+        self.0.known_len.load(Relaxed)
     }
 
     pub(super) fn handle(&self) -> Arc<dyn File> {
@@ -145,7 +152,7 @@ impl RedbFile {
 
 impl StorageBackend for RedbFile {
     fn len(&self) -> io::Result<u64> {
-        reading(|| self.0.file.len())
+        reading(|| self.0.file.len()).inspect(|len| self.0.known_len.store(*len, Relaxed))
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
@@ -161,7 +168,9 @@ impl StorageBackend for RedbFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.check()?;
-        self.0.file.set_len(len)
+        self.0.file.set_len(len)?;
+        self.0.known_len.store(len, Relaxed);
+        Ok(())
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -173,6 +182,7 @@ impl StorageBackend for RedbFile {
         let bytes = data.len() as u64;
         self.0.writing.count(bytes);
         self.0.file.write_at(offset, data)?;
+        self.0.known_len.fetch_max(offset + bytes, Relaxed);
         if self.0.burst.fetch_add(bytes, Relaxed) + bytes < BURST_BYTES { Ok(()) } else { self.write_back() }
     }
 }

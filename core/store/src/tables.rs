@@ -471,8 +471,7 @@ impl Tables {
 
     /// Bytes that the file and its runs occupy.
     pub(super) fn file_bytes(&self) -> u64 {
-        self.file.as_ref().and_then(|file| redb::StorageBackend::len(file).ok()).unwrap_or(0)
-            + self.runs().map_or(0, |runs| runs.bytes())
+        self.file.as_ref().map_or(0, RedbFile::known_len) + self.runs().map_or(0, |runs| runs.bytes())
     }
 
     fn snapshot_table(&self) -> Result<Snapshot, redb::Error> {

@@ -20,10 +20,15 @@ pub(crate) async fn can_go_on(cluster: &Cluster, config: &Config) {
     tracing::warn!("the node is out of disk space or file descriptors, and resumes once some are free");
     loop {
         env.sleep_to_tick(LOOK_EVERY).await;
-        let free = env.disk().free_bytes(&config.dir);
+
+        let disk = env.disk();
+        let dir = config.dir.clone();
+        let reserve_bytes = config.store_disk_reserve_bytes;
         // Reading the directory tests that a file descriptor is available.
-        if free.is_ok_and(|free| free > config.store_disk_reserve_bytes) && fs::read_dir(&config.dir).is_ok()
-        {
+        let is_over = move || {
+            disk.free_bytes(&dir).is_ok_and(|free| free > reserve_bytes) && fs::read_dir(&dir).is_ok()
+        };
+        if env.block(is_over).await == Ok(true) {
             return;
         }
     }

@@ -12,7 +12,7 @@ use metrics::{Counter, Recorder, counter, describe_counter};
 use parking_lot::Mutex;
 use queue::{Queue, REPEAT_INTERVAL};
 use rondel_access::Principal;
-use rondel_core::env::Env;
+use rondel_core::env::{Env, disk_waits};
 use serde_json::Value;
 use std::{
     fs::{File, OpenOptions},
@@ -175,6 +175,7 @@ impl LogFile {
     }
 
     fn write(&mut self, line: &str) -> io::Result<()> {
+        disk_waits::note_io();
         let is_same = std::fs::metadata(&self.path).and_then(|there| {
             Ok((there.dev(), there.ino()) == (self.file.metadata()?.dev(), self.file.metadata()?.ino()))
         });

@@ -103,7 +103,7 @@ fn client_that_fills_its_share_of_the_spool_leaves_room_for_another() {
         assert!(spool.has_failed_within(Duration::from_secs(1)));
         assert!(write("bob").await.is_ok());
 
-        node.spool(0);
+        node.spool(0).create("ann", 0).await.unwrap();
         assert_eq!(node.spool_files(), 0, "a restart removes the files");
     });
 }

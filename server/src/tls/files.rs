@@ -4,7 +4,7 @@
 
 use super::authority::{For, issue, parse};
 use rondel_access::{Authorities, Authority};
-use rondel_core::env::tls_crypto;
+use rondel_core::env::{disk_waits, tls_crypto};
 use rondel_pki::{CertificateInfo, PemFile, PkiError};
 use rustls::{
     crypto::CryptoProvider,
@@ -228,6 +228,7 @@ struct Input {
 
 impl Input {
     fn read(path: &Path) -> Result<Self, TlsError> {
+        disk_waits::note_io();
         let (path, mut bytes) = (path.to_owned(), Vec::new());
         match File::open(&path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)) {
             Ok(len) if len as u64 <= FILE_BYTES_MAX => Ok(Self { path, bytes }),

@@ -207,7 +207,9 @@ impl Tls {
 
     async fn accept(&self, stream: PeekedStream) -> io::Result<Line> {
         if self.current().is_none() {
-            self.reload(None).map_err(io::Error::other)?;
+            let tls = self.clone();
+            let reloaded = self.0.env.block(move || tls.reload(None)).await.map_err(io::Error::other)?;
+            reloaded.map_err(io::Error::other)?;
         }
         let current = self.current().expect("a successful reload leaves a configuration");
         let from = stream.stream.peer_addr().ok();

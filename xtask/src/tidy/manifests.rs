@@ -10,6 +10,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("rondel-macros", &[]),
     ("rondel-proto", &["rondel-macros", "rondel-proto"]),
     ("rondel-pki", &[]),
+    ("rondel-locks", &[]),
     ("rondel-env", &[]),
     ("rondel-sim", &["rondel-env"]),
     ("rondel-spool", &["rondel-env"]),

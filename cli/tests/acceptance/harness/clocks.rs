@@ -1,6 +1,7 @@
 //! Runs processes with a skewed wall clock.
 
-use std::{fs, path::PathBuf, process::Command};
+use super::preload;
+use std::fs;
 use tempfile::TempDir;
 
 /// A preloaded library that shifts each process's clock by the seconds in the file named after its process id.
@@ -30,31 +31,26 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
 "#;
 
 /// The clocks of the processes that have this environment.
-pub(crate) struct Clocks(TempDir);
+pub(crate) struct Clocks {
+    folder: TempDir,
+    preload: (String, String),
+}
 
 impl Clocks {
-    /// Takes the C compiler that links this test.
     pub(crate) fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let source = folder.path().join("clocks.c");
-        fs::write(&source, LIBRARY).unwrap();
-        let library = folder.path().join("clocks.so");
-        let compiled =
-            Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source).output();
-        let compiled = compiled.unwrap();
-        assert!(compiled.status.success(), "{}", String::from_utf8_lossy(&compiled.stderr));
-        Self(folder)
+        let preload = preload::compile(folder.path(), LIBRARY);
+        Self { folder, preload }
     }
 
     pub(crate) fn environment(&self) -> Vec<(String, String)> {
-        let text = |path: PathBuf| path.display().to_string();
-        let library = text(self.0.path().join("clocks.so"));
-        vec![("LD_PRELOAD".to_owned(), library), ("CLOCKS".to_owned(), text(self.0.path().to_owned()))]
+        vec![self.preload.clone(), ("CLOCKS".to_owned(), self.folder.path().display().to_string())]
     }
 
     /// Puts the clock of a process wrong by so many seconds, or right again.
     pub(crate) fn set(&self, process: u32, off_s: i64) {
-        let (new, file) = (self.0.path().join("new"), self.0.path().join(process.to_string()));
+        let new = self.folder.path().join("new");
+        let file = self.folder.path().join(process.to_string());
         fs::write(&new, off_s.to_string()).unwrap();
         fs::rename(new, file).unwrap();
     }

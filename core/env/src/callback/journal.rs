@@ -4,6 +4,7 @@
 //! reports and delays, so a lost or damaged file does no harm.
 
 use super::CallbackRecord;
+use crate::disk_waits::note_io;
 use parking_lot::Mutex;
 use std::{
     fs::{File, OpenOptions},
@@ -88,6 +89,7 @@ impl CallJournal {
         drop(taken);
 
         // A full disk must not fail the call.
+        note_io();
         _ = self.write(self.crashed.len() + index, RUNNING, label(callback, subject));
         RecordedCall { journal: self, index }
     }

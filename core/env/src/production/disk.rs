@@ -1,6 +1,6 @@
 //! The production file system. Errors are passed through for the store to interpret.
 
-use crate::{Disk, File};
+use crate::{Disk, File, disk_waits::note_io};
 use std::{
     fs::{self, OpenOptions, TryLockError},
     io,
@@ -31,6 +31,7 @@ pub(super) struct FileSystem;
 
 impl Disk for FileSystem {
     fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn File>> {
+        note_io();
         Ok(Arc::new(OpenFile {
             file: open(path, create)?,
             inode: OnceLock::new(),
@@ -40,11 +41,13 @@ impl Disk for FileSystem {
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        note_io();
         // A data directory holds the node's private key.
         fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
+        note_io();
         let mut files = Vec::new();
         for entry in fs::read_dir(path)? {
             let entry = entry?;
@@ -57,29 +60,35 @@ impl Disk for FileSystem {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        note_io();
         fs::rename(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
+        note_io();
         fs::remove_file(path)
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
+        note_io();
         // The parent of a bare file name is the working directory.
         let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
         fs::File::open(path)?.sync_all()
     }
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
+        note_io();
         fs4::available_space(path)
     }
 
     fn created_ms(&self, path: &Path) -> Option<u64> {
+        note_io();
         let created = std::fs::metadata(path).ok()?.created().ok()?;
         created.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis().try_into().ok()
     }
 
     fn missing_mount(&self, path: &Path) -> Option<PathBuf> {
+        note_io();
         super::mounts::missing_above(path)
     }
 
@@ -88,6 +97,7 @@ impl Disk for FileSystem {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
+        note_io();
         let file = open(&path.join(LOCK_FILE), true)?;
         match file.try_lock() {
             Ok(()) => Ok(Box::new(file)),
@@ -161,10 +171,12 @@ impl OpenFile {
 
 impl File for OpenFile {
     fn len(&self) -> io::Result<u64> {
+        note_io();
         Ok(self.file.metadata()?.len())
     }
 
     fn is_at(&self, path: &Path) -> io::Result<bool> {
+        note_io();
         let found = match inode_at(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
             found => found?,
@@ -206,6 +218,7 @@ impl File for OpenFile {
     }
 
     fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        note_io();
         match self.file.read_exact_at(out, offset) {
             // The bad sector may be elsewhere in the same page or folio.
             #[cfg(target_os = "linux")]
@@ -217,6 +230,7 @@ impl File for OpenFile {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        note_io();
         match self.file.write_all_at(bytes, offset) {
             // The cache has failed to read the rest of a page. Errors of write-back come from `sync`, not from here.
             #[cfg(target_os = "linux")]
@@ -229,6 +243,7 @@ impl File for OpenFile {
 
     #[cfg(target_os = "linux")]
     fn write_vectored_at(&self, mut offset: u64, parts: &[&[u8]]) -> io::Result<()> {
+        note_io();
         let mut slices: Vec<_> =
             parts.iter().filter(|part| !part.is_empty()).map(|part| IoSlice::new(part)).collect();
         let mut unwritten = slices.as_mut_slice();
@@ -244,15 +259,18 @@ impl File for OpenFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
+        note_io();
         self.file.set_len(len)
     }
 
     #[cfg(target_os = "linux")]
     fn write_back(&self) -> io::Result<()> {
+        note_io();
         write_back(&self.file)
     }
 
     fn sync(&self) -> io::Result<()> {
+        note_io();
         self.file.sync_data()
     }
 }

@@ -101,7 +101,7 @@ impl Worker {
         C: Clone + Send + 'static,
         Fut: Future<Output = ()> + Send + 'static,
     {
-        self.env.0.backend.spawn(self.name, self.run(context, work))
+        self.env.spawn(self.name, self.run(context, work))
     }
 
     /// As [`spawn`](Self::spawn), for a `pass` that follows each `pause`. See [`run_pass`](Self::run_pass).

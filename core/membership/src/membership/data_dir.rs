@@ -107,7 +107,10 @@ pub struct DataDir {
     disk: Arc<dyn Disk>,
     identity: Identity,
     certificate: Certificate,
-    boot: Mutex<(Durable<Boot>, Boot)>,
+    /// The durable boot record. Tasks read it, so no I/O may run under this lock.
+    boot: Mutex<Boot>,
+    /// Held while the boot record changes, and so during a sync.
+    boot_file: Mutex<Durable<Boot>>,
     /// The last time that the node was alive before this start.
     alive_at_open: Hlc,
     start_nonce: u64,
@@ -157,13 +160,14 @@ impl DataDir {
         };
         let certificate = Certificate::of(&identity.key_seed, &identity.certificate)
             .map_err(|error| DataDirError::Damaged { path: path.join(IDENTITY), what: error.to_string() })?;
-        let boot = count_start(&disk, path, identity.store, env.wall_ms())?;
+        let (boot_file, boot) = count_start(&disk, path, identity.store, env.wall_ms())?;
         Ok(Self {
             path: path.to_owned(),
             disk,
             certificate,
-            alive_at_open: boot.1.alive,
+            alive_at_open: boot.alive,
             boot: Mutex::new(boot),
+            boot_file: Mutex::new(boot_file),
             start_nonce: env.random_u64(),
             incarnation: Incarnation(env.random_u64()),
             identity,
@@ -217,12 +221,13 @@ impl DataDir {
             return Ok(false);
         }
 
-        let mut boot = self.boot.lock();
+        let mut boot_file = self.boot_file.lock();
         if let Some(path) = identity_path {
             Durable::create(self.disk(), &path, &self.identity)?;
         }
         if let Some(path) = boot_path {
-            boot.0 = Durable::create(self.disk(), &path, &boot.1)?;
+            let boot = self.boot.lock().clone();
+            *boot_file = Durable::create(self.disk(), &path, &boot)?;
         }
         Ok(true)
     }
@@ -248,13 +253,13 @@ impl DataDir {
     /// Returns how many times the directory has been opened, including this time.
     #[must_use]
     pub fn boot_number(&self) -> u64 {
-        self.boot.lock().1.number
+        self.boot.lock().number
     }
 
     /// Whether the directory was opened more than three times within an hour, including this time.
     #[must_use]
     pub fn started_often(&self) -> bool {
-        is_often(&self.boot.lock().1.starts_ms)
+        is_often(&self.boot.lock().starts_ms)
     }
 
     /// Returns a random number that distinguishes this start from one of a cloned or rolled-back directory with the
@@ -280,7 +285,7 @@ impl DataDir {
     /// Returns the upper bound on the clock values that the node may have issued before this start, or zero if none.
     #[must_use]
     pub fn clock_bound(&self) -> Hlc {
-        self.boot.lock().1.clock_bound
+        self.boot.lock().clock_bound
     }
 
     /// Durably records that the node is alive at `now`. The recorded time never decreases. Blocks on the disk.
@@ -342,7 +347,7 @@ impl DataDir {
     pub fn check_store(&self, mark: Option<&Bytes>) -> Result<StoreCheck, DataDirError> {
         let path = self.path.join(STORE_PREFIX);
         let Some(mark) = mark else {
-            return match self.boot.lock().1.store_marked {
+            return match self.boot.lock().store_marked {
                 false => Ok(StoreCheck::Unmarked),
                 true => Err(DataDirError::StoreMissing { path: self.path.clone() }),
             };
@@ -354,13 +359,13 @@ impl DataDir {
             return Err(DataDirError::Mixed { path, found: mark.store, expected: self.identity.store });
         }
         // Until the directory has recorded the marking, a loss of the store would go unnoticed.
-        Ok(if self.boot.lock().1.store_marked { StoreCheck::Ours } else { StoreCheck::Unmarked })
+        Ok(if self.boot.lock().store_marked { StoreCheck::Ours } else { StoreCheck::Unmarked })
     }
 
     /// Whether the directory has held a store. If so, a missing store was lost, and must not be replaced by a new one.
     #[must_use]
     pub fn holds_store(&self) -> bool {
-        self.boot.lock().1.store_marked
+        self.boot.lock().store_marked
     }
 
     /// Durably records that the store is marked. From then on an unmarked store is refused. Blocks on the disk.
@@ -375,7 +380,7 @@ impl DataDir {
     /// promises and put old rows into a new cluster.
     #[must_use]
     pub fn took_part(&self) -> bool {
-        self.boot.lock().1.took_part
+        self.boot.lock().took_part
     }
 
     /// Durably records that the directory holds consensus state. Blocks on the disk.
@@ -386,11 +391,11 @@ impl DataDir {
         self.change_boot(|boot| boot.took_part = true)
     }
 
-    /// Unlocks the directory after the node has stopped. Later metadata updates are dropped.
+    /// Unlocks the directory after the node has stopped. Later metadata updates are dropped. Blocks on the disk.
     #[doc(hidden)]
     pub fn release(&self) {
-        // Hold the record's mutex, so that no write is in progress.
-        let _boot = self.boot.lock();
+        // Hold the file's mutex, so that no write is in progress.
+        let _boot_file = self.boot_file.lock();
         self.lock.lock().take();
     }
 
@@ -407,13 +412,14 @@ impl DataDir {
     }
 
     fn change_boot(&self, change: impl FnOnce(&mut Boot)) -> Result<(), DataDirError> {
-        let mut guard = self.boot.lock();
-        let (file, boot) = &mut *guard;
+        let mut file = self.boot_file.lock();
+        let boot = self.boot.lock().clone();
         let mut next = boot.clone();
         change(&mut next);
-        if next != *boot && !self.is_released() {
+
+        if next != boot && !self.is_released() {
             file.write(&next).map_err(|error| DataDirError::of_file(&self.path, error))?;
-            *boot = next;
+            *self.boot.lock() = next;
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{process::Process, trace::Event};
 use parking_lot::MutexGuard;
-use rondel_env::{Disk, File};
+use rondel_env::{Disk, File, disk_waits};
 use std::{
     io,
     path::{Path, PathBuf},
@@ -60,7 +60,16 @@ impl Mount {
         Self { disk, process }
     }
 
+    /// Locks the disk's state for an operation that a real disk could block.
     fn state(&self) -> io::Result<MutexGuard<'_, DiskState>> {
+        // A task that kills a process also runs its destructors, whose I/O only fails.
+        if self.process.is_alive() {
+            disk_waits::note_io();
+        }
+        self.cached_state()
+    }
+
+    fn cached_state(&self) -> io::Result<MutexGuard<'_, DiskState>> {
         match self.process.is_alive() {
             true => Ok(self.disk.0.state.lock()),
             false => Err(io::Error::other("the process has been killed")),
@@ -124,7 +133,7 @@ impl Mount {
 impl Disk for Mount {
     fn real_directory(&self, path: &Path) -> io::Result<PathBuf> {
         // A killed process must not touch the files of the next.
-        drop(self.state()?);
+        drop(self.cached_state()?);
         let mut real = self.disk.0.real.lock();
         let root = match real.take() {
             Some(root) => root,
@@ -234,7 +243,7 @@ impl File for OpenFile {
 
     /// The seed determines whether a read hits the page cache.
     fn read_now(&self, offset: u64, out: &mut [u8]) -> io::Result<bool> {
-        let mut state = self.mount.state()?;
+        let mut state = self.mount.cached_state()?;
         if state.rng.chance(0.5) {
             return Ok(false);
         }

@@ -19,8 +19,9 @@ const SEED_VARIABLE: &str = "RONDEL_SIMULATOR_SEED";
 async fn node(env: Env, endpoint: Endpoint, me: u32) {
     env.spawn("echo", echo(env.clone(), endpoint.clone()));
     let disk = env.disk();
-    disk.create_dir_all("/data".as_ref()).unwrap();
-    let file = disk.open("/data/log".as_ref(), true).unwrap();
+    let open =
+        move || disk.create_dir_all("/data".as_ref()).and_then(|()| disk.open("/data/log".as_ref(), true));
+    let file = env.block(open).await.unwrap().unwrap();
     let mut rng = env.rng();
     let mut connections: BTreeMap<u32, Connection> = BTreeMap::new();
     loop {

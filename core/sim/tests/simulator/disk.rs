@@ -319,7 +319,7 @@ fn software_that_panics_as_the_power_fails_is_no_failure_of_its_own() {
     let sim = Sim::new(1);
     let (env, file) = node(&sim);
     sim.cut_power_after(0, 0, CrashMode::LoseAll);
-    env.spawn("writer", async move { file.write_at(0, &[1]).unwrap() });
+    env.spawn_thread("writer", async move { file.write_at(0, &[1]).unwrap() });
     sim.run_until(sim.died(0));
 
     let (env, file) = node(&sim);
@@ -330,4 +330,14 @@ fn software_that_panics_as_the_power_fails_is_no_failure_of_its_own() {
     });
     sim.run_until(sim.died(0));
     assert_eq!(sim.panicked_work(), 0);
+}
+
+#[test]
+#[cfg(debug_assertions)]
+#[should_panic = "I10: a task of the runtime waits for the disk"]
+fn a_sync_in_a_task_fails_the_simulation() {
+    let sim = Sim::new(1);
+    let (env, file) = node(&sim);
+    env.spawn("writer", async move { file.sync().unwrap() });
+    sim.run_until(sim.sleep(Duration::from_secs(1)));
 }

@@ -22,7 +22,7 @@ use super::{
     image::SegmentImage,
     needed::{self, Needed},
     record::{self, Body, Seed},
-    segment::{Header, LiveValues, RECORDS_AT, SegmentFile, Segments},
+    segment::{self, Header, LiveValues, RECORDS_AT, SegmentFile, Segments},
     tail_copy::TailCopy,
     values,
     walk::SegmentRecords,
@@ -39,6 +39,7 @@ use crate::{
     tables::{APPLIED_MARK, Tables, make_directory},
 };
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rondel_env::Disk;
 use std::{io, path::Path, sync::Arc};
 
@@ -144,7 +145,7 @@ pub(crate) fn recover(
     // A newly created data file receives everything in the log.
     let oldest = chain.first().map_or(1, |(header, _)| header.first);
     let applied = files.all().iter().map(|file| applied(file, oldest)).collect::<Result<Vec<_>, _>>()?;
-    let mut opening = Opening { files, applied: &applied, log, segments };
+    let mut opening = Opening { files, applied: &applied, log, segments: Mutex::new(segments) };
     let has_gaps =
         files.all().iter().map(|file| Ok(file.loss()?.parts != 0)).collect::<Result<Vec<_>, StoreError>>()?;
     let is_orphan = |file: usize, base| has_gaps[file] && !live.contains_key(&base) && !is_needed(base);
@@ -157,7 +158,7 @@ pub(crate) fn recover(
         replay.prove().map_err(io_error)?;
     }
     // A file without a readable header may be the newest segment, whose absence nothing else shows.
-    if replay.recovery.loss.is_none() && !opening.segments.unreadable().is_empty() {
+    if replay.recovery.loss.is_none() && !opening.segments.get_mut().unreadable().is_empty() {
         replay.lose(0);
     }
     if replay.recovery.loss.is_none() {
@@ -181,7 +182,7 @@ pub(crate) fn recover(
         recovery,
         last,
         rows,
-        segments: opening.segments,
+        segments: opening.segments.into_inner(),
         log,
         tail,
         sequence_number: replay.sequence_number,
@@ -193,7 +194,7 @@ struct Opening<'a> {
     files: &'a StoreFiles,
     applied: &'a [u64],
     log: u128,
-    segments: Segments,
+    segments: Mutex<Segments>,
 }
 
 impl Opening<'_> {
@@ -206,11 +207,11 @@ impl Opening<'_> {
         last: u64,
     ) -> Result<(Folded, Tail), StoreError> {
         let read = &replay.read;
-        read.iter().for_each(|read| self.segments.keep(read));
+        read.iter().for_each(|read| self.segments.get_mut().keep(read));
         let tail = self.begin(last + 1)?;
         let behind = read.last().and_then(|read| needed.joined(read.header.number, tail.header.number));
         let needed = behind.expect("what can wait has been read, and had no joint");
-        self.segments.set_needed(needed);
+        self.segments.get_mut().set_needed(needed);
         // Each checkpoint names both the replayed segments and the new one. The next recovery would otherwise lose the
         // deferred rows, or all later writes.
         for file in self.files.all() {
@@ -221,7 +222,10 @@ impl Opening<'_> {
         }
         // The other segments are empty: only an interrupted recovery had recorded them.
         let others = aside.into_iter().filter(|file| !read.iter().any(|read| read.file.is(file)));
-        self.segments.sort_out(others.collect(), &self.files.live_values(), false).map_err(io_error)?;
+        self.segments
+            .get_mut()
+            .sort_out(others.collect(), &self.files.live_values(), false)
+            .map_err(io_error)?;
         Ok((std::mem::take(&mut replay.rows), tail))
     }
 
@@ -253,15 +257,15 @@ impl Opening<'_> {
             }
             transaction.commit()?;
         }
-        self.segments.sort_out(aside, &self.files.live_values(), is_lost).map_err(io_error)?;
+        self.segments.get_mut().sort_out(aside, &self.files.live_values(), is_lost).map_err(io_error)?;
         Ok(tail)
     }
 
     fn begin(&mut self, first: u64) -> Result<Tail, StoreError> {
-        let tail = self.segments.begin(first, Dictionary::default()).map_err(io_error)?;
+        let tail = segment::begin(&self.segments, first, Dictionary::default()).map_err(io_error)?;
         // The header must be durable before a checkpoint refers to it.
         tail.file.bytes.sync().map_err(io_error)?;
-        self.segments.note_written(0);
+        self.segments.get_mut().note_written(0);
         Ok(tail)
     }
 }

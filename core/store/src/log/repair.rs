@@ -7,7 +7,7 @@
 use super::{
     image::SegmentImage,
     record::{self, Seed},
-    segment::{OpenSegment, SegmentFile, Segments},
+    segment::{self, OpenSegment, SegmentFile, Segments},
     tail_copy::TailCopy,
     walk::SegmentRecords,
 };
@@ -67,10 +67,7 @@ pub(super) fn repair_retained(disk: &dyn Disk, segments: &Mutex<Segments>, numbe
         image.repair(codec, unreadable..end);
     }
 
-    // The lock keeps the file from being freed and reused during the write.
-    let segments = segments.lock();
-    let is_written = segments.kept().contains_key(&number) && image.write_repairs()?;
-    drop(segments);
-
+    let is_written =
+        segment::while_retained(segments, number, || image.write_repairs()).unwrap_or(Ok(false))?;
     if is_written { file.bytes.sync() } else { Ok(()) }
 }

@@ -11,6 +11,11 @@
 //! speed up only a few fsyncs, so the file grows instead. `fallocate` would not help, since the first write to an
 //! allocated extent also waits for the file system's journal.
 
+mod reuse;
+
+pub(crate) use reuse::trim;
+pub(super) use reuse::{begin, while_retained};
+
 use super::{
     dictionary::Dictionary, needed::Needed, record::Seed, recovery::Tail, tail_copy::TRAILER_BYTES_MAX,
 };
@@ -18,6 +23,7 @@ use crate::{
     deleted::{DeletedError, NamedFile},
     reading::{is_of_place, reading},
 };
+use parking_lot::Mutex;
 use rondel_env::{Disk, File, give_way};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -99,11 +105,23 @@ impl Header {
 pub(crate) struct SegmentFile {
     pub(super) bytes: Arc<dyn File>,
     path: PathBuf,
+    /// Whether the file had its full size when it became free.
+    is_prepared: bool,
 }
 
 impl SegmentFile {
     pub(super) fn open(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
-        Ok(Self { bytes: disk.open(path, false)?, path: path.to_owned() })
+        Ok(Self { bytes: disk.open(path, false)?, path: path.to_owned(), is_prepared: false })
+    }
+
+    /// Returns whether the file has its full size. Growing it would make each fsync wait for the file system's journal.
+    pub(super) fn has_length(&self, segment_bytes: u64) -> bool {
+        self.bytes.len().is_ok_and(|len| len >= segment_bytes)
+    }
+
+    /// Records whether the file has its full size, so that the free list can be searched without I/O.
+    fn measured(self, segment_bytes: u64) -> Self {
+        Self { is_prepared: self.has_length(segment_bytes), ..self }
     }
 
     fn into_kept(self) -> io::Result<KeptSegment> {
@@ -259,6 +277,8 @@ const UNUSED_SHARE: u64 = 16;
 pub(crate) type LiveValues = BTreeMap<u64, u64>;
 
 /// The files of a log: segments needed for recovery (oldest first), retained segments and free files.
+///
+/// Once it is shared, no I/O may run under its lock.
 #[derive(Debug)]
 pub(crate) struct Segments {
     disk: Arc<dyn Disk>,
@@ -281,6 +301,8 @@ pub(crate) struct Segments {
     /// The files of older segments are deleted instead of reused.
     first_reused: u64,
     wants_clean_segment: bool,
+    /// Held during I/O, by a thread that frees segments or writes to a retained one. Take it before the lock of this value.
+    freeing: Arc<Mutex<()>>,
 }
 
 impl Segments {
@@ -303,7 +325,7 @@ impl Segments {
                 continue;
             };
             next_file = next_file.max(number + 1);
-            let file = SegmentFile { bytes: disk.open(&path, false)?, path };
+            let file = SegmentFile::open(&*disk, &path)?;
             let header = match file.header() {
                 Err(error) if is_of_place(&error) => {
                     unreadable.push(file);
@@ -315,10 +337,10 @@ impl Segments {
                 Some(header) if is_kept(header.number) => {
                     kept.insert(header.number, file.into_kept()?);
                 }
-                Some(header) if is_named(header.number) => free.push(file),
+                Some(header) if is_named(header.number) => free.push(file.measured(segment_bytes)),
                 // Stay within the file descriptor limit.
                 _ if free.len() >= FREE_MAX => remove(&*disk, &file.path)?,
-                _ => free.push(file),
+                _ => free.push(file.measured(segment_bytes)),
             }
         }
         let (live, directory, needed) = (VecDeque::new(), directory.to_owned(), Needed::from(0));
@@ -338,6 +360,7 @@ impl Segments {
             excess_bytes: 0,
             first_reused: 0,
             wants_clean_segment: false,
+            freeing: Arc::default(),
         })
     }
 
@@ -420,60 +443,6 @@ impl Segments {
         self.free.extend(files);
     }
 
-    /// Starts the next segment at batch `first`. The header is written but not synced. If no file is free, one is
-    /// created on demand: that is slower than a preallocated file, but the log never stalls.
-    pub(super) fn begin(&mut self, first: u64, dictionary: Dictionary) -> io::Result<Tail> {
-        let file = match self.begun.take() {
-            Some(file) => file,
-            None => self.take_free()?,
-        };
-        let header = Header { log: self.log, number: self.next_number, first };
-        if let Err(error) = file.write_header(&header, &dictionary) {
-            // The header may have reached the file, and no two files may share a segment number.
-            self.begun = Some(file);
-            return Err(error);
-        }
-        self.next_number += 1;
-        let live = Live {
-            number: header.number,
-            first,
-            bytes: 0,
-            is_durable: false,
-            file: file.clone(),
-            dictionary: dictionary.clone(),
-        };
-        self.live.push_back(live);
-        Ok(Tail { header, file, dictionary, at: RECORDS_AT })
-    }
-
-    /// Takes or creates a file for a new segment, with space for the header.
-    fn take_free(&mut self) -> io::Result<SegmentFile> {
-        // A free file holds no data, so its deletion is no reason to stop.
-        self.free.retain(|file| !file.named().is_deleted());
-
-        let prepared = self.free.iter().rposition(|file| self.has_its_length(file));
-        let file = match prepared.map(|index| self.free.swap_remove(index)).or_else(|| self.free.pop()) {
-            Some(file) => file,
-            None => self.make().map_err(|error| match error.kind() {
-                io::ErrorKind::NotFound => io::Error::other(DeletedError(self.directory.clone())),
-                _ => error,
-            })?,
-        };
-        let make_room = || match file.bytes.len()? {
-            // The file grew to hold a group larger than a segment.
-            len if len > self.segment_bytes => file.bytes.set_len(self.segment_bytes),
-            len if len < RECORDS_AT => file.bytes.write_at(0, &[0; 2 * PAGE_BYTES]),
-            _ => Ok(()),
-        };
-        match make_room() {
-            Ok(()) => Ok(file),
-            Err(error) => {
-                self.free.push(file);
-                Err(error)
-            }
-        }
-    }
-
     /// Marks a segment of an earlier incarnation as needed.
     pub(super) fn keep(&mut self, read: &Tail) {
         let Header { number, first, .. } = read.header;
@@ -521,7 +490,7 @@ impl Segments {
         self.live.get(unneeded).map_or(self.next_number, |segment| segment.number)
     }
 
-    /// Returns the files that [`Segments::trim`] will retain with a large unused end, each with the length that it needs.
+    /// Returns the files that [`trim`] will retain with a large unused end, each with the length that it needs.
     /// After a restart only a file's length is known, and the garbage collector would take that end for dead values.
     pub(crate) fn oversized(&self, first_needed: u64, live: &LiveValues) -> Vec<(Arc<dyn File>, u64)> {
         let used_bytes_max = self.segment_bytes - self.segment_bytes / UNUSED_SHARE;
@@ -535,36 +504,6 @@ impl Segments {
             .map(|segment| (Arc::clone(&segment.file.bytes), RECORDS_AT + segment.bytes + trailer_bytes))
             .filter(|(_, used_bytes)| *used_bytes < used_bytes_max)
             .collect()
-    }
-
-    /// Frees the segments before `first_needed`, except those with live values. Returns the free files beyond
-    /// `free_max`, to be deleted with [`remove`].
-    pub(crate) fn trim(&mut self, first_needed: u64, live: &LiveValues, free_max: usize) -> Vec<PathBuf> {
-        let mut too_many = Vec::new();
-        while let Some(oldest) = self.live.front()
-            && oldest.number < first_needed
-            && let Some(oldest) = self.live.pop_front()
-        {
-            if live.contains_key(&oldest.number) {
-                self.kept.insert(oldest.number, KeptSegment { path: oldest.file.path, bytes: oldest.bytes });
-            } else if oldest.number < self.first_reused {
-                too_many.push(oldest.file.path);
-            } else {
-                self.free.push(oldest.file);
-            }
-        }
-        let dead: Vec<u64> = self.kept.keys().filter(|number| !live.contains_key(number)).copied().collect();
-        too_many.extend(self.take_surplus(free_max));
-        for number in dead {
-            let Some(KeptSegment { path, .. }) = self.kept.remove(&number) else { continue };
-            let is_room = self.free.len() < free_max && number >= self.first_reused;
-            match is_room.then(|| SegmentFile::open(&*self.disk, &path)) {
-                Some(Ok(file)) => self.free.push(file),
-                // Delete a file that can't be opened; the log will create another.
-                Some(Err(_)) | None => too_many.push(path),
-            }
-        }
-        too_many
     }
 
     /// Has the files of the segments before `first` deleted once they are free, with the old values in them.
@@ -609,18 +548,13 @@ impl Segments {
 
     /// Returns whether a file should be prepared for the next segment.
     pub(crate) fn wants_spare(&self) -> bool {
-        !self.free.iter().any(|file| self.has_large_groups() || self.has_its_length(file))
-    }
-
-    /// Returns whether the file has its full size. Growing it would make each fsync wait for the file system's journal.
-    pub(super) fn has_its_length(&self, file: &SegmentFile) -> bool {
-        file.bytes.len().is_ok_and(|len| len >= self.segment_bytes)
+        !self.free.iter().any(|file| self.has_large_groups() || file.is_prepared)
     }
 
     /// Reserves the path of a new file, or of a free file that is too short. Preallocate it with [`NewFile::make`]
     /// outside the log task, then give it back.
     pub(crate) fn reserve(&mut self) -> NewFile {
-        let short = self.free.iter().position(|file| !self.has_its_length(file));
+        let short = self.free.iter().position(|file| !file.is_prepared);
         let path = match short.map(|index| self.free.swap_remove(index)) {
             Some(short) => short.path,
             None => {
@@ -630,13 +564,6 @@ impl Segments {
         };
         let bytes = if self.has_large_groups() { 0 } else { self.segment_bytes };
         NewFile { disk: Arc::clone(&self.disk), path, bytes }
-    }
-
-    fn make(&mut self) -> io::Result<SegmentFile> {
-        let new = self.reserve();
-        let file = SegmentFile { bytes: new.disk.open(&new.path, true)?, path: new.path };
-        self.disk.sync_dir(&self.directory)?;
-        Ok(file)
     }
 }
 
@@ -662,7 +589,8 @@ pub(crate) struct NewFile {
 impl NewFile {
     /// Creates and fills the file. On failure the partial file is deleted, since it may be what filled the disk.
     pub(crate) fn make(self) -> io::Result<SegmentFile> {
-        let file = SegmentFile { bytes: self.disk.open(&self.path, true)?, path: self.path };
+        let bytes = self.disk.open(&self.path, true)?;
+        let file = SegmentFile { bytes, path: self.path, is_prepared: self.bytes > 0 };
         let made = file.fill(self.bytes);
         let made = made.and_then(|()| self.disk.sync_dir(file.path.parent().unwrap_or(Path::new("."))));
         if let Err(error) = made {

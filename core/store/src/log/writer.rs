@@ -8,7 +8,7 @@ use super::{
     parity::Parity,
     record,
     recovery::Tail,
-    segment::{PAGE_BYTES, RECORDS_AT, Segments, trailer_room},
+    segment::{self, PAGE_BYTES, RECORDS_AT, Segments, trailer_room},
     tail_copy::TailCopy,
 };
 use crate::memtable::Change;
@@ -85,7 +85,7 @@ impl Writer {
         durable: u64,
         compresses: bool,
     ) -> Self {
-        let growing = is_growing(&segments, &tail);
+        let growing = !tail.file.has_length(config.segment_bytes);
         Self {
             env,
             segments,
@@ -131,11 +131,11 @@ impl Writer {
         let copied_bytes = if rolled && trailer_bytes > 0 { self.copy_tail()? } else { 0 };
         if rolled {
             let dictionary = self.encoder.begin_segment(self.config.segment_bytes);
-            let tail = self.segments.lock().begin(first.number, dictionary)?;
+            let tail = segment::begin(&self.segments, first.number, dictionary)?;
             self.parity = Parity::new(tail.header.seed());
             self.copy_due = None;
             self.tail = tail;
-            self.growing = is_growing(&self.segments, &self.tail);
+            self.growing = !self.tail.file.has_length(self.config.segment_bytes);
             self.torn = false;
             self.is_outdated = false;
         }
@@ -265,9 +265,4 @@ impl Writer {
     pub(super) fn position(&self) -> u64 {
         self.tail.at
     }
-}
-
-fn is_growing(segments: &Mutex<Segments>, tail: &Tail) -> bool {
-    let segments = segments.lock();
-    !segments.has_its_length(&tail.file)
 }

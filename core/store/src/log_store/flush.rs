@@ -6,7 +6,7 @@ use crate::{
     files::StoreFiles,
     log::{
         recovery::{FIRST_MARK, io_error},
-        segment::{FREE_MAX, LiveValues, remove},
+        segment::{self, FREE_MAX, LiveValues, remove},
     },
     memtable::{Entry as _, Folded},
     sequence::SEQUENCE_MARK,
@@ -134,7 +134,8 @@ impl Log {
     }
 
     async fn shut_down(self: &Arc<Self>, files: Arc<StoreFiles>, mut upkeep: Upkeep) {
-        std::mem::take(&mut upkeep.merges).join().await;
+        let mut merges = std::mem::take(&mut upkeep.merges);
+        merges.join().await;
         // Wait for the collector, which reads the files. It exits once it sees that the store is closed.
         let _collecting = self.collecting.lock().await;
         // A failure means that the node is shutting down. The next start cleans up.
@@ -147,7 +148,7 @@ impl Log {
         }
         // A tail copy must not reach a file that the next incarnation has reused.
         drop(self.writing.lock().await);
-        self.serving.close_files(files).await;
+        self.serving.close_files((merges, files)).await;
     }
 
     async fn wait_for_work(&self, until: Instant) {
@@ -244,10 +245,8 @@ impl Log {
         let view = Arc::clone(&self.serving.view);
         let free_max = if self.serving.space.is_full() { FREE_MAX_WHEN_FULL } else { FREE_MAX };
         let trim = move || {
-            let mut segments = segments.lock();
-            let oversized = segments.oversized(first_needed, &live);
-            let too_many = segments.trim(first_needed, &live, free_max);
-            drop(segments);
+            let oversized = segments.lock().oversized(first_needed, &live);
+            let too_many = segment::trim(&segments, first_needed, &live, free_max);
 
             // Only a later trim can free these files for reuse, so truncating them needs no lock.
             for (file, used_bytes) in oversized {

@@ -76,14 +76,17 @@ impl Log {
             };
 
             // Salvage may have replaced the data file, and with it the step's inputs.
-            let is_current = merges
-                .running
-                .remove(&number)
-                .is_some_and(|step| Arc::ptr_eq(&step.file, &files.all()[number]));
+            let step = merges.running.remove(&number);
+            let is_current = step.as_ref().is_some_and(|step| Arc::ptr_eq(&step.file, &files.all()[number]));
             match outcome {
                 _ if !is_current => {
                     let files = Arc::clone(files);
-                    self.serving.block(move || Ok(files.remove_unlisted_runs(number)?)).await?;
+                    let discard = move || {
+                        // The step may hold the last handle of the replaced file, and closing it blocks.
+                        drop(step);
+                        Ok(files.remove_unlisted_runs(number)?)
+                    };
+                    self.serving.block(discard).await?;
                 }
                 Ok(output) => self.commit_step(files, number, output).await?,
                 Err(StoreError::Closed) => {}
@@ -115,6 +118,8 @@ impl Log {
         let commit = move || {
             committed.all()[number].commit_merge(&output)?;
             view.exchange_tables(committed.snapshots()?);
+            drop(output);
+            committed.run_folder().remove_unread();
             Ok(committed.bytes())
         };
         let file_bytes = self.serving.block(commit).await?;

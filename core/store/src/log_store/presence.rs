@@ -31,11 +31,25 @@ impl Log {
         let log = Arc::clone(self);
         let files = Arc::clone(files);
         let check = move || {
+            log.forget_removed_aside(&files);
+            log.run_folder.remove_unread();
+
             let open = log.open_files(&files).into_iter().find(NamedFile::is_deleted);
             let deleted = open.map(|file| file.path).or_else(|| log.missing_retained_segment(&files));
             deleted.map_or(Ok(()), |path| Err(DeletedError(path).into()))
         };
         self.serving.block(check).await
+    }
+
+    /// Stops reporting the corrupt files that an operator has removed. Blocks.
+    fn forget_removed_aside(&self, files: &StoreFiles) {
+        let disk = self.serving.env.disk();
+        let mut paths = files.aside().to_vec();
+        paths.retain(|path| {
+            !disk.open(path, false).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+        });
+
+        *self.aside.lock() = paths;
     }
 
     /// Fails if a segment that recovery needs is gone or truncated.

@@ -159,7 +159,15 @@ impl Log {
             view.exchange_tables(files.snapshots()?);
             Ok(files)
         };
-        *files = Arc::new(self.serving.block(exchange).await?);
+        let new = Arc::new(self.serving.block(exchange).await?);
+
+        // Closing a file blocks on the disk.
+        let old = std::mem::replace(files, new);
+        let close = move || {
+            drop(old);
+            Ok(())
+        };
+        self.serving.block(close).await?;
 
         let counts = &self.serving.counts;
         counts.compactions.fetch_add(1, Relaxed);

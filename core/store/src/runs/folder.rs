@@ -47,6 +47,8 @@ pub(crate) struct RunFolder {
     pub(super) next_id: AtomicU64,
     /// How many more run files may stay open.
     pub(super) spare_descriptors: AtomicU64,
+    /// Retired files whose last reader has finished.
+    pub(super) unread: Mutex<Vec<PathBuf>>,
     /// Block indexes that lookups have read from disk.
     pub(crate) index_reads: AtomicU64,
     file_bytes_min: u64,
@@ -99,6 +101,7 @@ impl RunFolder {
             cache: Cache::with_options(options, FrameWeight, FxBuildHasher, DefaultLifecycle::default()),
             recent_blocks: (0..RECENT_BLOCKS).map(|_| Mutex::default()).collect(),
             next_id: AtomicU64::new(last_id + 1),
+            unread: Mutex::default(),
             index_reads: AtomicU64::new(0),
             file_bytes_min: (config.log.segment_bytes / 2).max(1),
         })
@@ -135,6 +138,12 @@ impl RunFolder {
 
     pub(crate) fn cached_bytes(&self) -> u64 {
         self.cache.weight()
+    }
+
+    /// Deletes the retired files whose last reader has finished. Blocks.
+    pub(crate) fn remove_unread(&self) {
+        let paths = std::mem::take(&mut *self.unread.lock());
+        paths.iter().for_each(|path| self.remove(path));
     }
 
     /// Deletes a file that no list names. Blocks.

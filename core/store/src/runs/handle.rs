@@ -82,8 +82,9 @@ impl Drop for RunHandle {
         if self.open.get().is_some() {
             self.folder.spare_descriptors.fetch_add(1, Relaxed);
         }
+        // The last reader may be a task of the runtime.
         if *self.deletes_on_drop.get_mut() {
-            self.folder.remove(&self.path);
+            self.folder.unread.lock().push(std::mem::take(&mut self.path));
         }
     }
 }

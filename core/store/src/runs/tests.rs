@@ -93,6 +93,7 @@ impl ModelledRuns {
         for obsolete in step.finish().unwrap().apply(&mut self.runs) {
             obsolete.handle.retire();
         }
+        self.shelf.folder.remove_unread();
     }
 
     fn listed(&self) -> Vec<ListedRun> {
@@ -202,6 +203,7 @@ fn files_beyond_the_descriptor_limit_stay_closed_and_outlive_a_merge_for_their_r
     }
 
     drop(earlier_runs);
+    play.shelf.folder.remove_unread();
     assert_eq!(play.shelf.paths().unwrap().len(), play.runs.files().count());
     play.check();
     assert_eq!(play.runs.files().filter_map(|file| file.handle.named()).count(), 2);

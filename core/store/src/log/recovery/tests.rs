@@ -457,7 +457,7 @@ fn a_number_that_no_segment_ever_had_is_no_loss() {
     both_ways(|machine| {
         let mut life = machine.open();
         life.append(&[(b'a', 12 << 10)]);
-        life.segments.lock().begin(2, Dictionary::default()).unwrap();
+        segment::begin(&life.segments, 2, Dictionary::default()).unwrap();
         let unused = machine.log_files().pop().unwrap();
         life.append(&[(b'b', 12 << 10)]);
         drop(life);
@@ -733,12 +733,15 @@ fn only_what_no_store_file_needs_is_written_over() {
     for name in [b'a', b'b', b'c'] {
         life.append(&[(name, 16 << 10)]);
     }
-    let mut segments = life.segments.lock();
+    let segments = life.segments.lock();
     let first = segments.first_needed(0);
     assert_eq!([0, 1, 2, 3].map(|applied| segments.first_needed(applied) - first), [0, 1, 2, 2]);
     assert!(segments.wants_spare());
     let needed = segments.first_needed(1);
-    segments.trim(needed, &LiveValues::new(), 32);
+    drop(segments);
+
+    segment::trim(&life.segments, needed, &LiveValues::new(), 32);
+    let segments = life.segments.lock();
     assert_eq!(segments.first_needed(0), first + 1);
     assert!(!segments.wants_spare());
 }
@@ -750,9 +753,9 @@ fn a_segment_is_not_named_before_it_is_certainly_there() {
     let machine = Machine::new();
     let mut life = machine.open();
     life.append(&[(b'a', ROW)]);
+    let before = life.segments.lock().first_needed(1);
+    let header = segment::begin(&life.segments, 2, Dictionary::default()).unwrap().header;
     let mut segments = life.segments.lock();
-    let before = segments.first_needed(1);
-    let header = segments.begin(2, Dictionary::default()).unwrap().header;
     assert_eq!(segments.first_needed(1), before);
     segments.note_written(10);
     assert_eq!(segments.first_needed(1), header.number);
