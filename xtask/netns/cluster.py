@@ -2,17 +2,19 @@
 
 import json
 import re
-import signal
 import subprocess
 import uuid
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from .members import Members
 from .network import Network
 from .polling import WAIT_MAX_S, Request, Response, send, wait_until
 
 PORTS = {"admin": 8093, "http": 8098, "cluster": 8099, "bulk": 8100}
+BUCKET = "test"
+COUNTERS = "counters"
 
 
 @dataclass
@@ -26,7 +28,7 @@ class BucketType:
         return Request("PUT", self.get(key).path + query, value)
 
     def get(self, key: str) -> Request:
-        return Request("GET", f"/types/{self.name}/buckets/test/keys/{key}")
+        return Request("GET", f"/types/{self.name}/buckets/{BUCKET}/keys/{key}")
 
     def value_of(self, body: bytes) -> bytes:
         return body
@@ -36,16 +38,14 @@ ORDINARY = BucketType("default")
 CONSISTENT = BucketType("consistent")
 
 
-class Cluster:
+class Cluster(Members):
     """Changes of `program` and `settings` apply when a node next starts."""
 
     def __init__(self, network: Network, program: Path) -> None:
-        self.network = network
-        self.hosts = network.hosts
+        super().__init__(network)
         self.program = program
         self.settings: dict[int, dict[str, str]] = {}
         self._variables: dict[int, list[str]] = {host: [] for host in self.hosts}
-        self._processes: dict[int, subprocess.Popen[bytes]] = {}
 
         for host in self.hosts:
             self.settings[host] = {
@@ -64,8 +64,7 @@ class Cluster:
             self.start(host, f"--join=@{token}")
         self.wait_until_connected()
 
-        created = self._command(1, "bucket-type", "create", CONSISTENT.name, "consistent=true", "--activate")
-        assert created.returncode == 0, created.stderr
+        self.administer("bucket-type", "create", CONSISTENT.name, "consistent=true", "--activate")
         wait_until("all nodes accept consistent writes", lambda: self._all_accept(CONSISTENT))
 
     def start(self, host: int, *flags: str) -> None:
@@ -73,30 +72,43 @@ class Cluster:
         command = ["env", *self._variables[host], str(self.program), "start", *settings, *flags]
         self._processes[host] = self.network.spawn(host, command)
 
-    def stop(self, host: int) -> None:
-        process = self._processes.pop(host)
-        process.send_signal(signal.SIGTERM)
-        assert process.wait(WAIT_MAX_S) == 0, f"node{host} has exited with {process.returncode}"
+    def add(self, host: int) -> None:
+        """Joins a further node, and waits until it has its data."""
+        self.start(host, f"--join={self.administer('cluster', 'token').strip()}")
+        self.wait_until_ready(host)
+        self.hosts = [*self.hosts, host]
 
-    def restart(self, host: int) -> None:
-        self.stop(host)
-        self.start(host)
-        wait_until(f"node{host} is ready", lambda: self._is_ready(host))
+        self.administer("cluster", "plan")
+        self.administer("cluster", "commit")
+        self.administer("transfers", "--wait")
 
-    def pids(self) -> list[int]:
-        return [process.pid for process in self._processes.values()]
+    def decommission(self, host: int) -> None:
+        """Removes a node, and waits until it has exited."""
+        self.administer("cluster", "decommission", f"node{host}")
+        assert self._processes.pop(host).wait(WAIT_MAX_S) == 0
+        self.hosts = [other for other in self.hosts if other != host]
+
+    def administer(self, *words: str) -> str:
+        """Runs a command that must succeed, and returns its output."""
+        done = self._command(1, *words)
+        assert done.returncode == 0, f"rondel {' '.join(words)}: {done.stderr}"
+        return done.stdout
 
     def shift_clock(self, host: int, offset_s: int) -> None:
         """Sets the error of a node's wall clock. The first call must precede the node's start."""
-        library = Path("wrong_clock.so").absolute()
-        if not library.exists():
-            source = Path(__file__).with_name("wrong_clock.c")
-            subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source], check=True)
-
         staged = Path("clock.new")
         staged.symlink_to(str(offset_s))
         link = staged.replace(f"clock{host}").absolute()
-        self._variables[host] = [f"LD_PRELOAD={library}", f"CLOCK_OFFSET_LINK={link}"]
+        self._preload(host, "wrong_clock", f"CLOCK_OFFSET_LINK={link}")
+
+    def hang_disk(self, host: int, hangs: bool) -> None:
+        """Sets whether a node's syncs hang. The first call must precede the node's start."""
+        marker = Path(f"hung-disk{host}").absolute()
+        if hangs:
+            marker.touch()
+        else:
+            marker.unlink(missing_ok=True)
+        self._preload(host, "hung_disk", f"HUNG_DISK_FILE={marker}")
 
     def send(self, host: int, request: Request, listener: str = "http") -> Response:
         return send(self.network.addresses[host], PORTS[listener], request)
@@ -125,6 +137,9 @@ class Cluster:
             lambda: any(all(name in text for name in names) for text in self.findings(rule)),
         )
 
+    def wait_until_dispensable(self, host: int) -> None:
+        self.administer("cluster", "may-stop", f"node{host}", "--wait")
+
     def wait_until_connected(self) -> None:
         wait_until("all nodes are ready", lambda: all(map(self._is_ready, self.hosts)))
         wait_until("each node writes to all owners", lambda: self._all_accept(ORDINARY, "?pw=all"))
@@ -137,10 +152,12 @@ class Cluster:
     def _is_ready(self, host: int) -> bool:
         return self._is_running(host) and self.send(host, Request("GET", "/health"), "admin").status == 200
 
-    def _is_running(self, host: int) -> bool:
-        """Fails instead of returning false, because a wait for a node that has exited is futile."""
-        assert self._processes[host].poll() is None, self.network.log(host).read_text()[-2000:]
-        return True
+    def _preload(self, host: int, name: str, variable: str) -> None:
+        library = Path(f"{name}.so").absolute()
+        if not library.exists():
+            source = Path(__file__).with_name(f"{name}.c")
+            subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source], check=True)
+        self._variables[host] = [f"LD_PRELOAD={library}", variable]
 
     def _command(self, host: int, *words: str) -> subprocess.CompletedProcess[str]:
         admin = f"--admin={self.network.addresses[host]}:{PORTS['admin']}"

@@ -6,13 +6,15 @@ its value. Latency counts from when a request was due, which avoids coordinated 
 
 import asyncio
 import itertools
+import math
 import random
 import threading
 import time
+from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from typing import NamedTuple, Protocol
 
 from .network import HOSTS, Network
@@ -20,6 +22,9 @@ from .polling import REQUEST_TIMEOUT_S, Request, Response, send
 from .pool import ConnectionPool
 
 WRONG_VALUE = "wrong value"
+
+# Sends the request with this number, which was due at this time.
+Sender = Callable[[int, float], Coroutine[None, None, None]]
 
 
 class Keyspace(Protocol):
@@ -41,31 +46,11 @@ class Outcome(NamedTuple):
     error: str | None
 
 
-class Load:
-    """Remembers the outcomes and the acknowledged writes of all its runs."""
+class OpenLoop(ABC):
+    """Starts requests at a fixed rate, without waiting for earlier ones."""
 
-    def __init__(
-        self,
-        network: Network,
-        keyspaces: Sequence[Keyspace],
-        rate: float = 15,
-        value_bytes: int = 100,
-        timeout_s: float = REQUEST_TIMEOUT_S,
-    ) -> None:
-        self.outcomes: list[Outcome] = []
-        self._network = network
-        self._keyspaces = keyspaces
+    def __init__(self, rate: float) -> None:
         self._rate = rate
-        self._timeout_s = timeout_s
-        self._filler = random.randbytes(value_bytes)
-        self._keys = (f"key{number}" for number in itertools.count())
-        self._acknowledged: dict[str, list[str]] = {keyspace.name: [] for keyspace in keyspaces}
-
-    def run(self, requests: int) -> list[Outcome]:
-        """Sends this many requests, and returns their outcomes."""
-        first = len(self.outcomes)
-        asyncio.run(self._send_all(range(requests)))
-        return self.outcomes[first:]
 
     @contextmanager
     def in_background(self) -> Iterator[None]:
@@ -79,6 +64,46 @@ class Load:
             finally:
                 stop.set()
                 sending.result()
+
+    @abstractmethod
+    def _open(self) -> AbstractAsyncContextManager[Sender]:
+        """Provides the connections of one run."""
+
+    async def _send_all(self, numbers: Iterable[int]) -> None:
+        async with self._open() as send_one, asyncio.TaskGroup() as requests:
+            began_at = time.monotonic()
+            for number in numbers:
+                due_at = began_at + number / self._rate
+                if (wait_s := due_at - time.monotonic()) > 0:
+                    await asyncio.sleep(wait_s)
+                requests.create_task(send_one(number, due_at))
+
+
+class Load(OpenLoop):
+    """Remembers the outcomes and the acknowledged writes of all its runs."""
+
+    def __init__(
+        self,
+        network: Network,
+        keyspaces: Sequence[Keyspace],
+        rate: float = 15,
+        value_bytes: int = 100,
+        timeout_s: float = REQUEST_TIMEOUT_S,
+    ) -> None:
+        super().__init__(rate)
+        self.outcomes: list[Outcome] = []
+        self._network = network
+        self._keyspaces = keyspaces
+        self._timeout_s = timeout_s
+        self._filler = random.randbytes(value_bytes)
+        self._keys = (f"key{number}" for number in itertools.count())
+        self._acknowledged: dict[str, list[str]] = {keyspace.name: [] for keyspace in keyspaces}
+
+    def run(self, requests: int) -> list[Outcome]:
+        """Sends this many requests, and returns their outcomes."""
+        first = len(self.outcomes)
+        asyncio.run(self._send_all(range(requests)))
+        return self.outcomes[first:]
 
     def assert_available(self, requests: int = 72) -> None:
         failures = count_failures(self.run(requests))
@@ -96,22 +121,19 @@ class Load:
                 error = self._check_read(keyspace, key, send(ip, keyspace.port, keyspace.get(key)))
                 assert not error, f"the acknowledged {key} of {keyspace.name}, through {ip}: {error}"
 
-    async def _send_all(self, numbers: Iterable[int]) -> None:
+    @asynccontextmanager
+    async def _open(self) -> AsyncIterator[Sender]:
         routes = [
             (host, keyspace, ConnectionPool(self._network.addresses[host], keyspace.port))
             for keyspace in self._keyspaces
             for host in HOSTS
         ]
 
-        began_at = time.monotonic()
-        async with asyncio.TaskGroup() as requests:
-            for number in numbers:
-                due_at = began_at + number / self._rate
-                if (wait_s := due_at - time.monotonic()) > 0:
-                    await asyncio.sleep(wait_s)
-                turn, route = divmod(number, len(routes))
-                requests.create_task(self._send(*routes[route], due_at, is_read=turn % 2 == 1))
+        async def send_in_turn(number: int, due_at: float) -> None:
+            turn, route = divmod(number, len(routes))
+            await self._send(*routes[route], due_at, is_read=turn % 2 == 1)
 
+        yield send_in_turn
         for _, _, pool in routes:
             pool.close()
 
@@ -126,14 +148,14 @@ class Load:
         else:
             operation = f"{keyspace.name} write"
             key = next(self._keys)
-            error = _error_of(await pool.send(keyspace.put(key, self._value(key)), self._timeout_s))
+            error = error_of(await pool.send(keyspace.put(key, self._value(key)), self._timeout_s))
             if not error:
                 acknowledged.append(key)
 
         self.outcomes.append(Outcome(host, operation, due_at, time.monotonic() - due_at, error))
 
     def _check_read(self, keyspace: Keyspace, key: str, response: Response) -> str | None:
-        if error := _error_of(response):
+        if error := error_of(response):
             return error
         return None if keyspace.value_of(response.body) == self._value(key) else WRONG_VALUE
 
@@ -147,7 +169,12 @@ def count_failures(outcomes: Iterable[Outcome]) -> Counter[str]:
     return Counter(f"{outcome.operation} through host{outcome.host}: {outcome.error}" for outcome in failed)
 
 
-def _error_of(response: Response) -> str | None:
+def percentile(ascending: Sequence[float], per_mille: int) -> float:
+    """Returns a percentile by the nearest rank."""
+    return ascending[math.ceil(len(ascending) * per_mille / 1000) - 1]
+
+
+def error_of(response: Response) -> str | None:
     if response.status in (200, 204):
         return None
     return f"{response.status or 'no response:'} {response.body[:100].decode(errors='replace').strip()}"

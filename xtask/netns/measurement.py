@@ -1,14 +1,13 @@
 """One row of the figures: a new cluster of one store, under one fault."""
 
 import gc
-import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
 from .cluster import CONSISTENT, ORDINARY, Cluster
 from .etcd import Etcd
-from .load import Keyspace, Load, Outcome, count_failures
+from .load import Keyspace, Load, Outcome, count_failures, percentile
 from .network import HOSTS, Network
 
 # The time in which a cluster should detect a fault and route around it.
@@ -75,6 +74,5 @@ def _cells(outcomes: list[Outcome]) -> str:
         return "- | -"
 
     latencies_ms = sorted(outcome.latency_s * 1000 for outcome in outcomes)
-    ranks = (math.ceil(len(outcomes) * per_mille / 1000) for per_mille in (500, 990, 999))
-    percentiles = " / ".join(f"{latencies_ms[rank - 1]:,.1f}" for rank in ranks)
+    percentiles = " / ".join(f"{percentile(latencies_ms, per_mille):,.1f}" for per_mille in (500, 990, 999))
     return f"{count_failures(outcomes).total():,} of {len(outcomes):,} | {percentiles}"

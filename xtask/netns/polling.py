@@ -17,6 +17,7 @@ class Request(NamedTuple):
     method: str
     path: str
     body: bytes = b""
+    content_type: str = "text/plain"
 
 
 class Response(NamedTuple):
@@ -29,15 +30,17 @@ class Response(NamedTuple):
 def send(ip: str, port: int, request: Request) -> Response:
     with closing(http.client.HTTPConnection(ip, port, timeout=REQUEST_TIMEOUT_S)) as connection:
         try:
-            connection.request(*request, headers={"Content-Type": "text/plain"})
+            connection.request(
+                request.method, request.path, request.body, {"Content-Type": request.content_type}
+            )
             response = connection.getresponse()
             return Response(response.status, response.read())
         except (OSError, http.client.HTTPException) as error:
             return Response(0, type(error).__name__.encode())
 
 
-def wait_until(what: str, condition: Callable[[], object]) -> None:
+def wait_until(what: str, condition: Callable[[], object], pause_s: float = POLL_PAUSE_S) -> None:
     deadline = time.monotonic() + WAIT_MAX_S
     while not condition():
         assert time.monotonic() < deadline, f"gave up waiting until {what}"
-        time.sleep(POLL_PAUSE_S)
+        time.sleep(pause_s)

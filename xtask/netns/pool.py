@@ -21,7 +21,7 @@ class ConnectionPool:
     async def send(self, request: Request, timeout_s: float) -> Response:
         head = (
             f"{request.method} {request.path} HTTP/1.1\r\nHost: {self._ip}:{self._port}\r\n"
-            f"Content-Type: text/plain\r\nContent-Length: {len(request.body)}\r\n\r\n"
+            f"Content-Type: {request.content_type}\r\nContent-Length: {len(request.body)}\r\n\r\n"
         )
 
         writer = None

@@ -1,6 +1,5 @@
 """Four nodes with all client listeners. A key has three replicas, so one node forwards its puts."""
 
-import signal
 from pathlib import Path
 
 from ..cluster import PORTS, Cluster
@@ -24,29 +23,18 @@ class FullCluster(Cluster):
         for name, properties in BUCKET_TYPES.items():
             # `form` has created the consistent type.
             if name != "consistent":
-                self._administer("bucket-type", "create", name, *properties, "--activate")
+                self.administer("bucket-type", "create", name, *properties, "--activate")
 
-        self._administer("security", "add-user", USER)
+        self.administer("security", "add-user", USER)
         for api in ("s3", "dynamodb"):
-            self._administer(api, "enable")
-            self._administer("security", "grant", "riak_core.set_bucket", "on", api, "to", USER)
+            self.administer(api, "enable")
+            self.administer("security", "grant", "riak_core.set_bucket", "on", api, "to", USER)
 
-        lines = self._administer("security", "add-key", USER).splitlines()
+        lines = self.administer("security", "add-key", USER).splitlines()
         return dict(line.split("=", 1) for line in lines if line.startswith("AWS_"))
 
     def addresses(self, listener: str) -> list[tuple[str, int]]:
         return [(self.network.addresses[host], LISTENERS[listener]) for host in self.hosts]
-
-    def signal(self, host: int, number: signal.Signals) -> None:
-        assert self._is_running(host)
-        self._processes[host].send_signal(number)
-
-    def kill(self, host: int) -> None:
-        self.signal(host, signal.SIGKILL)
-        self._processes.pop(host).wait()
-
-    def wait_until_ready(self, host: int) -> None:
-        wait_until(f"node{host} is ready", lambda: self._is_ready(host))
 
     def wait_until_converged(self) -> None:
         """Waits until the fallbacks have handed every write to its owners."""
@@ -55,8 +43,3 @@ class FullCluster(Cluster):
             "all hints are delivered",
             lambda: not any(self.metric(host, "rondel_core_hints_kept") for host in self.hosts),
         )
-
-    def _administer(self, *words: str) -> str:
-        done = self._command(1, *words)
-        assert done.returncode == 0, f"rondel {' '.join(words)}: {done.stderr}"
-        return done.stdout
