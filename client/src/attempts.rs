@@ -17,13 +17,16 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 /// A server that has stalled accepts writes again within this time.
 const STALL_PAUSE: Duration = Duration::from_millis(300);
+/// The pause between connections to servers that may be starting.
+const START_POLL_PAUSE: Duration = Duration::from_millis(50);
 /// How many refusals after a stall use up no attempt.
 const STALL_RESENDS_MAX: u32 = 3;
 
 /// A retry policy: how often a request is tried, and after which failures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetryPolicy {
-    /// Total number of attempts, at least 1. Each goes to the next server.
+    /// Total number of attempts, at least 1. Each goes to the next server. A client that has never connected, and whom all
+    /// servers refuse, keeps trying for three seconds, since they may be starting.
     pub attempts: u32,
     /// Whether to retry after a server's error response, which may be transient just after a node has failed. Permanent
     /// errors are never retried.
@@ -181,7 +184,18 @@ impl Attempts {
             || is_limit_zero
             || (is_refusal && !self.persistence.despite_refusals)
             || (self.only_unsent && cause.may_be_done());
-        if self.number >= self.persistence.attempts || is_final {
+        let hosts = self.servers.hosts().len();
+        let is_last = self.number >= self.persistence.attempts;
+        if is_last
+            && self.number as usize >= hosts
+            && cause.is_connection_refused()
+            && self.servers.may_be_starting()
+        {
+            runtime::sleep(START_POLL_PAUSE).await;
+            self.current = (self.current + 1) % hosts;
+            return Ok(());
+        }
+        if is_last || is_final {
             let before = self.perhaps_done.take().filter(|_| self.leaves_earlier_attempts_open(&cause));
             let (host, cause) = before.unwrap_or((host, cause));
             return Err(Error { attempts: self.number, host, cause });
@@ -189,7 +203,6 @@ impl Attempts {
         if cause.may_be_done() {
             self.perhaps_done = Some((host, cause));
         }
-        let hosts = self.servers.hosts().len();
         if owner.is_none() {
             self.current = self.servers.preferred_from(self.current + 1);
         }

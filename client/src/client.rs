@@ -79,8 +79,12 @@ impl Client {
     ) -> Self {
         let addresses: Vec<String> = addresses.into_iter().map(Into::into).collect();
         assert!(!addresses.is_empty(), "a client needs an address");
-        let dialer =
-            Dialer { login: login.cloned(), timeout: options.timeout, lines_max: options.connections.max(1) };
+        let dialer = Dialer {
+            login: login.cloned(),
+            timeout: options.timeout,
+            lines_max: options.connections.max(1),
+            has_connected: false.into(),
+        };
         Self {
             servers: Arc::new(Servers::new(addresses, dialer, options.spread)),
             router: None,
@@ -265,6 +269,26 @@ mod tests {
         pub(crate) fn router(&self) -> &Router {
             self.router.as_ref().unwrap()
         }
+    }
+
+    #[test]
+    fn a_new_client_waits_for_a_server_that_is_starting() {
+        run(async {
+            let socket = tokio::net::TcpSocket::new_v4().unwrap();
+            socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+            let client = Client::new([socket.local_addr().unwrap().to_string()])
+                .persisting(RetryPolicy { attempts: 1, despite_refusals: false });
+
+            let bucket = client.bucket("b");
+            let start = async {
+                while client.servers.hosts()[0].monitor.health().rank() != crate::health::Rank::Down {
+                    tokio::task::yield_now().await;
+                }
+                TestServer::on(socket.listen(1).unwrap(), its_name)
+            };
+            let (found, _server) = tokio::join!(bucket.get("k"), start);
+            assert_eq!(found.unwrap().unwrap().value().text(), Some("k"));
+        });
     }
 
     /// Answers each read with its key as the value.

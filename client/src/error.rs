@@ -24,7 +24,7 @@ pub enum ConnectionError {
         /// The error from the operating system.
         source: io::Error,
     },
-    /// The connection broke before anything was sent.
+    /// The connection broke before anything was sent, or the server has ended it without running the request.
     #[error("connection lost before the request was sent")]
     Unsent,
     /// The connection broke. The request's outcome is unknown.
@@ -85,6 +85,10 @@ impl ConnectionError {
             Self::TooLong(_) => true,
             _ => false,
         }
+    }
+
+    pub(crate) fn is_connection_refused(&self) -> bool {
+        matches!(self, Self::Connect { source, .. } if source.kind() == io::ErrorKind::ConnectionRefused)
     }
 
     /// Whether a server has refused a write because it had waited across a stall. Servers say so only in the text.

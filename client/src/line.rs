@@ -1,5 +1,5 @@
 //! Request pipelining on a connection that many tasks share. Requests are sent without waiting for earlier responses,
-//! and the server responds in order.
+//! and the server responds in order. If the server asks the client to reconnect, the unanswered ones count as unsent.
 
 use crate::{
     batch::invalid,
@@ -9,7 +9,7 @@ use crate::{
     socket::{ReadHalf, Socket, WriteHalf},
 };
 use bytes::{Bytes, BytesMut};
-use rondel_proto::riak::{Code, batch, pbc::Frame, transaction};
+use rondel_proto::riak::{Code, batch, go_away, pbc::Frame, transaction};
 use std::{
     sync::{
         Arc,
@@ -49,6 +49,7 @@ impl Expected {
     /// Returns the payload of the expected response, or the server's error.
     fn payload_of(self, frame: Frame) -> Answer {
         match (self, frame.code) {
+            (_, go_away::MESSAGE_CODE) => Err(ConnectionError::Unsent),
             (Self::Riak(want), _) => understand(frame, want),
             (Self::Batch, batch::RESPONSE_CODE)
             | (Self::Range, rondel_proto::riak::range::RESPONSE_CODE)
@@ -78,6 +79,8 @@ pub(crate) struct Line {
     load: Arc<AtomicUsize>,
     /// Set when a request has timed out or the connection has failed.
     is_broken: AtomicBool,
+    /// Set when the server has said that it runs none of the unanswered requests.
+    has_gone_away: Arc<AtomicBool>,
     tasks: [JoinHandle<()>; 2],
 }
 
@@ -87,8 +90,16 @@ impl Line {
         let (read, write) = socket.into_split();
         let (requests, pending) = mpsc::channel(QUEUE_LEN);
         let (due, answers) = mpsc::unbounded_channel();
-        let tasks = [runtime::spawn(write_all(write, pending, due)), runtime::spawn(read_all(read, answers))];
-        Self { requests, load: Arc::default(), is_broken: AtomicBool::new(false), tasks }
+        let has_gone_away = Arc::<AtomicBool>::default();
+        let writer = runtime::spawn(write_all(write, pending, due));
+        let reader = runtime::spawn(read_all(read, answers, has_gone_away.clone()));
+        Self {
+            requests,
+            load: Arc::default(),
+            is_broken: AtomicBool::new(false),
+            has_gone_away,
+            tasks: [writer, reader],
+        }
     }
 
     pub(crate) fn load(&self) -> usize {
@@ -99,6 +110,10 @@ impl Line {
         self.is_broken.load(Ordering::Relaxed) || self.tasks.iter().any(JoinHandle::is_finished)
     }
 
+    pub(crate) fn has_gone_away(&self) -> bool {
+        self.has_gone_away.load(Ordering::Acquire)
+    }
+
     /// Sends a request, and returns the payload of its response.
     pub(crate) async fn ask(&self, frame: Bytes, want: Expected, limit: Duration) -> Answer {
         let _load = Load::on(&self.load);
@@ -106,7 +121,10 @@ impl Line {
         let pending = QueuedRequest { frame, want, answer };
         let answer = runtime::timeout(limit, async {
             self.requests.send(pending).await.map_err(|_| ConnectionError::Unsent)?;
-            answered.await.unwrap_or(Err(ConnectionError::Closed))
+            answered.await.map_err(|_| match self.has_gone_away() {
+                true => ConnectionError::Unsent,
+                false => ConnectionError::Closed,
+            })?
         });
         let answer = answer.await.unwrap_or_else(|elapsed| Err(elapsed.into()));
         if !matches!(answer, Ok(_) | Err(ConnectionError::Server(_))) {
@@ -138,17 +156,33 @@ impl Drop for Load {
     }
 }
 
-/// The writer task. It ends when the line is dropped or a write fails.
+/// The writer task. It ends when the line is dropped, a write fails, or the reader task has ended.
 async fn write_all(
     mut stream: WriteHalf,
     mut pending: mpsc::Receiver<QueuedRequest>,
     due: mpsc::UnboundedSender<ExpectedResponse>,
 ) {
     let (mut batch, mut out) = (Vec::new(), BytesMut::new());
-    while pending.recv_many(&mut batch, QUEUE_LEN).await > 0 {
-        for QueuedRequest { frame, want, answer } in batch.drain(..) {
+    let mut has_opted_in = false;
+    loop {
+        let taken = tokio::select! {
+            biased;
+            taken = pending.recv_many(&mut batch, QUEUE_LEN) => taken,
+            () = due.closed() => 0,
+        };
+        if taken == 0 {
+            return;
+        }
+
+        for QueuedRequest { mut frame, want, answer } in batch.drain(..) {
             if answer.is_closed() {
                 continue;
+            }
+            // A large frame is costly to copy, and may be at the server's limit.
+            if !has_opted_in && frame.len() <= TOGETHER_BYTES {
+                let mut extended = BytesMut::from(&frame[..]);
+                has_opted_in = go_away::opt_in(&mut extended);
+                frame = extended.freeze();
             }
             // The reader task has ended, so this request is not sent.
             if let Err(mpsc::error::SendError((_, answer))) = due.send((want, answer)) {
@@ -172,7 +206,11 @@ async fn write_all(
 
 /// The reader task. It ends when the line is dropped or the server closes the connection. It also reads while idle, so
 /// that no request is sent on a closed connection.
-async fn read_all(mut stream: ReadHalf, mut due: mpsc::UnboundedReceiver<ExpectedResponse>) {
+async fn read_all(
+    mut stream: ReadHalf,
+    mut due: mpsc::UnboundedReceiver<ExpectedResponse>,
+    has_gone_away: Arc<AtomicBool>,
+) {
     let mut received = BytesMut::new();
     loop {
         received.reserve(READ_BYTES);
@@ -185,11 +223,17 @@ async fn read_all(mut stream: ReadHalf, mut due: mpsc::UnboundedReceiver<Expecte
                 Ok(_) => due.try_recv().ok(),
             },
         };
-        let Some((want, answer)) = next else { return };
+        let Some((want, answer)) = next else {
+            has_gone_away.store(received.starts_with(&go_away::FRAME), Ordering::Release);
+            return;
+        };
         let payload = match next_frame(&mut stream, &mut received).await {
             Ok(frame) => want.payload_of(frame),
             Err(error) => Err(error),
         };
+        if matches!(payload, Err(ConnectionError::Unsent)) {
+            has_gone_away.store(true, Ordering::Release);
+        }
         let goes_on = matches!(payload, Ok(_) | Err(ConnectionError::Server(_)));
         // The caller may have abandoned the request.
         let _ = answer.send(payload);

@@ -10,9 +10,12 @@ use crate::{
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering},
+use std::{
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::{Duration, Instant},
 };
 use tokio::sync::Semaphore;
 
@@ -20,6 +23,8 @@ use tokio::sync::Semaphore;
 const WAITERS_MAX: usize = 128;
 /// How many of those connections a host keeps while they are idle.
 const SPARE_LINES_MAX: usize = 64;
+/// How long a new client waits for servers that refuse its connections, as they do while they start.
+const START_PATIENCE: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub(crate) struct Servers {
@@ -28,6 +33,8 @@ pub(crate) struct Servers {
     /// Whether requests are distributed round robin.
     spread: bool,
     dialer: Arc<Dialer>,
+    /// When all servers had first refused a request's connections.
+    first_refused_at: OnceLock<Instant>,
     /// Places for commits without a turn.
     pub(crate) commits: Semaphore,
     /// Places for functions that wait for a turn or hold one. Their commits need no further place.
@@ -51,6 +58,7 @@ impl Servers {
             next: AtomicUsize::new(0),
             spread,
             dialer,
+            first_refused_at: OnceLock::new(),
             commits: Semaphore::new(WAITERS_MAX),
             turns: Arc::new(Semaphore::new(WAITERS_MAX)),
         }
@@ -62,6 +70,14 @@ impl Servers {
 
     pub(crate) fn hosts(&self) -> &[Host] {
         &self.hosts
+    }
+
+    /// Returns whether to wait for servers that have all refused to connect, because they may have been started together
+    /// with this client.
+    pub(crate) fn may_be_starting(&self) -> bool {
+        let now = runtime::now();
+        !self.dialer.has_connected.load(Ordering::Relaxed)
+            && now < *self.first_refused_at.get_or_init(|| now) + START_PATIENCE
     }
 
     /// Returns the host for the next request.
@@ -100,11 +116,19 @@ impl Host {
     /// Sends a request on a shared connection, and returns the payload of its response.
     pub(crate) async fn ask(&self, frame: Bytes, want: Expected) -> Result<Bytes, ConnectionError> {
         let request = async {
-            let line = match self.line() {
-                Some(line) => line,
-                None => runtime::timeout(self.dialer.timeout, self.one_more()).await??,
-            };
-            line.ask(frame, want, self.dialer.timeout).await
+            // A server that stops or is impaired asks on all connections at once. Behind a load balancer, a new one
+            // leads to another server.
+            for _ in 0..=self.dialer.lines_max {
+                let line = match self.line() {
+                    Some(line) => line,
+                    None => runtime::timeout(self.dialer.timeout, self.one_more()).await??,
+                };
+                match line.ask(frame.clone(), want, self.dialer.timeout).await {
+                    Err(ConnectionError::Unsent) if line.has_gone_away() => {}
+                    answer => return answer,
+                }
+            }
+            Err(ConnectionError::Unsent)
         };
         self.monitor.observe(request).await
     }

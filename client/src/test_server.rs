@@ -20,7 +20,14 @@ pub(crate) struct TestServer {
 impl TestServer {
     /// Starts a server that responds with `answer`, and closes the connection if that returns `None`.
     pub(crate) async fn start(answer: impl Fn(Frame) -> Option<Vec<u8>> + Send + Sync + 'static) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        Self::on(TcpListener::bind("127.0.0.1:0").await.unwrap(), answer)
+    }
+
+    /// As [`TestServer::start`], on this listener.
+    pub(crate) fn on(
+        listener: TcpListener,
+        answer: impl Fn(Frame) -> Option<Vec<u8>> + Send + Sync + 'static,
+    ) -> Self {
         let address = listener.local_addr().unwrap().to_string();
         let connections = Arc::new(AtomicUsize::new(0));
         let (accepted, answer) = (connections.clone(), Arc::new(answer));

@@ -1,6 +1,8 @@
 //! The accept loop and connection limit of a client listener. Clients beyond the limit get an error message.
 
+use crate::shutdown::{Phase, Shutdown, linger};
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use metrics::{Counter, Gauge};
 use rondel_core::{
     env::{Env, Listener, Stream},
@@ -20,10 +22,13 @@ use std::{
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     sync::{Notify, OwnedSemaphorePermit, Semaphore, watch},
+    task::coop::unconstrained,
 };
 
 /// The pause after a failed `accept`, for example when file descriptors run out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The most connections that a stopping listener still takes from its queue, which has this length.
+const LATE_ACCEPTS_MAX: usize = 1024;
 /// The most rejected clients that are given time to read the error. Further ones are closed at once.
 const SEEN_OFF_MAX: usize = 32;
 /// How long a rejected client has to read the error.
@@ -89,21 +94,30 @@ pub(super) struct ConnectionLimit {
 }
 
 impl ConnectionLimit {
-    /// Accepts clients until `stop` turns true or its sender is dropped, then waits for all connections to end.
+    /// Accepts clients until `stop` turns true or its sender is dropped, then waits for all connections to end. They go
+    /// through the phases of a [`Shutdown`], but linger only as long as the sender lives.
     pub(super) async fn serve<F: Future<Output = ()> + Send + 'static>(
         mut self,
         mut stop: watch::Receiver<bool>,
-        converse: impl Fn(Stream, ClientConnection, watch::Receiver<bool>) -> F,
+        converse: impl Fn(Stream, ClientConnection, Shutdown) -> F,
     ) {
         let places = Arc::new(Semaphore::new(self.connections_max));
         let exits = Arc::new(Semaphore::new(SEEN_OFF_MAX));
         let backlog = ClientConnection::new(&self.env);
+        let (phase, shutdown) = Shutdown::new();
+        let mut late_accepts = 0..LATE_ACCEPTS_MAX;
         loop {
             let accepted = tokio::select! {
                 biased;
-                _ = stop.wait_for(|&stop| stop) => break,
-                accepted = observed(&backlog, self.listener.accept(), |_| 1) => accepted,
+                _ = stop.wait_for(|&stop| stop) => None,
+                accepted = observed(&backlog, self.listener.accept(), |_| 1) => Some(accepted),
             };
+            // Closing the socket would reset the connections in its queue.
+            let queued = || {
+                late_accepts.next()?;
+                unconstrained(self.listener.accept()).now_or_never().filter(Result::is_ok)
+            };
+            let Some(accepted) = accepted.or_else(queued) else { break };
             let stream = match accepted {
                 Ok((stream, _)) => stream,
                 Err(error) => {
@@ -121,7 +135,7 @@ impl ConnectionLimit {
                 continue;
             }
             let connections = self.connections.clone();
-            let served = converse(stream, backlog.accepted(), stop.clone());
+            let served = converse(stream, backlog.accepted(), shutdown.clone());
             self.env.spawn(self.name, async move {
                 connections.increment(1);
                 served.await;
@@ -129,8 +143,18 @@ impl ConnectionLimit {
                 drop(place);
             });
         }
+
+        // The port closes first, so that the clients who are asked to reconnect go to another node.
         drop(self.listener);
+        phase.send_replace(Phase::Lingering);
         let all = u32::try_from(self.connections_max).unwrap_or(u32::MAX);
+        tokio::select! {
+            biased;
+            _ = stop.wait_for(|_| false) => {}
+            () = linger(&self.env, &places, all) => {}
+        }
+
+        phase.send_replace(Phase::Closing);
         // The semaphore is never closed, so this only waits.
         let _ = places.acquire_many(all).await;
     }

@@ -116,6 +116,8 @@ impl Gateway {
         let env = self.node.cluster.env();
         let connections = Arc::new(Connections {
             env: env.clone(),
+            cluster: self.node.cluster.clone(),
+            impairment: Arc::default(),
             guard: self.node.guard.clone(),
             limits: HttpLimits { header_bytes_max: 64 << 10, header_lines_max: 256, ..HttpLimits::default() },
             has_title_case: false,
@@ -132,9 +134,9 @@ impl Gateway {
             connections: config.connections,
             refused: config.refused,
         };
-        let converse = |stream, client, stop| {
+        let converse = |stream, client, shutdown| {
             let respond = respond.clone();
-            Arc::clone(&connections).converse(stream, client, stop, move |met, mut request| {
+            Arc::clone(&connections).converse(stream, client, shutdown, move |met, mut request| {
                 request.extensions_mut().insert(if met.is_tls { Scheme::HTTPS } else { Scheme::HTTP });
                 met.cancellation.allow(request.method().is_safe());
                 respond(met.guest, request)

@@ -1,7 +1,8 @@
 //! Tells clients when another node would serve them better than this one.
 //!
 //! A node that is cut off from its peers still answers for ordinary keys, but with stale values. So its clients can't
-//! tell from errors alone.
+//! tell from errors alone. It says so in its responses, and asks its clients to reconnect. Behind a load balancer they
+//! then settle on other nodes, and return to this one only if they reach no other.
 
 use parking_lot::Mutex;
 use rondel_core::{Cluster, node::ReplicaFault};
@@ -9,6 +10,8 @@ use std::time::{Duration, Instant};
 
 /// Each response asks, and the failure detector is slower than this.
 const CACHED_FOR: Duration = Duration::from_millis(250);
+/// An impaired node keeps a connection for this long. So a client that returns to it seldom pays for a handshake.
+pub(crate) const CONNECTION_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The latest verdict on this node, and when it was reached.
 #[derive(Default)]
@@ -29,7 +32,7 @@ impl ImpairmentCache {
 }
 
 /// Returns `minority` if this node reaches no majority of the members, or the fault for which it stores no writes.
-pub(crate) fn impairment(cluster: &Cluster) -> Option<&'static str> {
+fn impairment(cluster: &Cluster) -> Option<&'static str> {
     // The health of the replicas takes a pass over the ring.
     if cluster.operator().member_faults().is_empty() {
         return None;

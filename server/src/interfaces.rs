@@ -28,6 +28,8 @@ pub struct Interface {
 }
 
 /// Serves the clients of a listener until the second argument turns true, and then until all requests are answered.
+///
+/// Idle connections get a moment for a last request, unless the sender of that argument is dropped.
 pub type Serve = Box<dyn FnOnce(Listener, watch::Receiver<bool>) -> BoxFuture + Send>;
 
 /// The services and settings with which a node opens each of its client listeners.

@@ -42,6 +42,7 @@ pub mod s3_delivery;
 pub mod s3_error;
 pub mod services;
 mod shares;
+mod shutdown;
 #[doc(hidden)]
 pub mod sigv4;
 pub mod snapshot;

@@ -7,6 +7,7 @@ How soon it must happen is for the simulator to check, since a busy machine can 
 from collections.abc import Callable
 from pathlib import Path
 
+from .balancing import balancer
 from .cluster import CONSISTENT, ORDINARY, PORTS, Cluster
 from .load import Load
 from .network import HOSTS, Network
@@ -192,5 +193,5 @@ def _assert_relayed_until_healed(cluster: Cluster, load: Load) -> None:
     load.assert_nothing_lost()
 
 
-IN_CI: list[Scenario] = [cut_link, new_addresses, wrong_clock]
+IN_CI: list[Scenario] = [cut_link, new_addresses, wrong_clock, balancer]
 IN_SOAK: list[Scenario] = [one_direction, one_port, stale_nat, bulk_network, loss, small_mtu]

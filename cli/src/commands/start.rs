@@ -182,7 +182,14 @@ async fn serve(
     if reason != StopReason::Restart {
         systemd::tell_of_end();
     }
-    node.stop(reason).await;
+    let second_signal = end(false).ok();
+    let hurry = async {
+        match second_signal {
+            Some(signal) => signal.await,
+            None => std::future::pending().await,
+        }
+    };
+    node.stop_hurried_by(reason, hurry).await;
     Ok(reason)
 }
 

@@ -71,6 +71,7 @@ mod recovery;
 mod reference;
 mod released;
 mod repair;
+mod restarts;
 mod revocation;
 mod riak_clients;
 mod ring_growth;

@@ -19,7 +19,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rondel_proto::riak::ring::RondelRingReq;
 use std::{
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 use tokio::task::JoinHandle;
@@ -34,11 +37,15 @@ pub(crate) struct Dialer {
     pub(crate) timeout: Duration,
     /// The most shared connections to one server.
     pub(crate) lines_max: usize,
+    /// Whether any server has ever accepted a connection.
+    pub(crate) has_connected: AtomicBool,
 }
 
 impl Dialer {
     pub(crate) async fn connect(&self, address: &str) -> Result<Connection, ConnectionError> {
-        Connection::connect_as(address, self.timeout, self.login.as_ref()).await
+        let connection = Connection::connect_as(address, self.timeout, self.login.as_ref()).await?;
+        self.has_connected.store(true, Ordering::Relaxed);
+        Ok(connection)
     }
 }
 

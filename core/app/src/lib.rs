@@ -58,6 +58,7 @@ mod flag;
 mod founding;
 mod gauges;
 mod http;
+mod linger;
 #[doc(hidden)]
 pub mod log_filter;
 #[doc(hidden)]

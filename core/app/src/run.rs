@@ -57,6 +57,10 @@ impl Running {
         let _ = self.stopping.clone().wait_for(|stops| *stops).await;
     }
 
+    pub(crate) fn is_stopping(&self) -> bool {
+        *self.stopping.borrow()
+    }
+
     /// Returns the positional arguments of the command line.
     #[must_use]
     pub fn args(&self) -> &[String] {

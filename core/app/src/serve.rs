@@ -1,13 +1,21 @@
 //! The program's own HTTP server: it survives a handler's panic, and no client can keep it from stopping.
 
-use crate::{Result, Running, recorder};
+use crate::{
+    Result, Running,
+    linger::{Activity, ClosingListener},
+    recorder,
+};
 use axum::{
     Router,
     body::Body,
     extract::{Request, State},
-    http::{StatusCode, header::CONTENT_TYPE},
+    http::{
+        HeaderValue, StatusCode,
+        header::{CONNECTION, CONTENT_TYPE},
+    },
     middleware::{Next, from_fn_with_state},
     response::{IntoResponse as _, Response},
+    serve::ListenerExt as _,
 };
 use futures_util::{FutureExt as _, StreamExt as _};
 use rondel_core::env::Callback;
@@ -20,6 +28,8 @@ pub(crate) const GRACE_DEFAULT: Duration = Duration::from_secs(5);
 impl Running {
     /// Serves HTTP until the program must [stop](Self::stopping). Streams of server-sent events then end at once, and
     /// other requests in flight get a [grace period](crate::App::http_grace). Upgraded connections are not waited for.
+    /// New connections are refused, and responses say `Connection: close`. Idle connections stay open until the clients
+    /// have been quiet for half a second, so that a request that is on its way gets its response.
     ///
     /// A handler gets the client's address as a [`ConnectInfo<SocketAddr>`](axum::extract::ConnectInfo). If it panics,
     /// the panic is logged, and the response has the status 500.
@@ -34,11 +44,15 @@ impl Running {
         tracing::info!(%address, "serving HTTP");
         recorder::install();
 
-        let node = self.clone();
+        let activity = Activity::new(self);
+        let accepted = activity.clone();
+        let listener = ClosingListener { socket: Some(listener), address, node: self.clone() }
+            .tap_io(move |_| accepted.record());
         let routes = routes
-            .layer(from_fn_with_state((self.clone(), self.env().callback("http", "handler")), supervise));
+            .layer(from_fn_with_state((self.clone(), self.env().callback("http", "handler")), supervise))
+            .layer(from_fn_with_state((self.clone(), activity.clone()), close_if_stopping));
         let server = axum::serve(listener, routes.into_make_service_with_connect_info::<SocketAddr>())
-            .with_graceful_shutdown(async move { node.stopping().await });
+            .with_graceful_shutdown(activity.ended());
 
         tokio::select! {
             biased;
@@ -55,6 +69,19 @@ impl Running {
     pub async fn isolate(self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
         _ = self.env().callback("http", name).run(None, work).await;
     }
+}
+
+async fn close_if_stopping(
+    State((node, activity)): State<(Running, Activity)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let mut response = next.run(request).await;
+    activity.record();
+    if node.is_stopping() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
 }
 
 async fn supervise(

@@ -42,7 +42,7 @@ pub use retry_budget::{BudgetLimits, Priority, RetryBudget};
 pub use rng::Rng;
 #[doc(hidden)]
 pub use stall::{STALL_MIN, StallDetector, StallPeriod};
-pub use tcp::{Listener, Stream};
+pub use tcp::{Listener, ReservedPort, Stream};
 #[doc(hidden)]
 pub use wake_order::{WakeQueue, WakeQueueGuard, wake_in_order};
 #[doc(hidden)]
@@ -152,6 +152,11 @@ pub trait Backend: Send + Sync + 'static {
     /// Binds a TCP listener for clients. Port 0 picks a free port.
     fn listen(&self, addr: SocketAddr) -> io::Result<Listener> {
         Err(io::Error::new(io::ErrorKind::Unsupported, format!("nobody can listen on {addr} here")))
+    }
+
+    /// Binds a TCP port without listening yet. By default it listens at once.
+    fn reserve_port(&self, addr: SocketAddr) -> io::Result<ReservedPort> {
+        self.listen(addr).map(ReservedPort::listening)
     }
 
     /// Looks up the IP addresses of a host name.
@@ -504,6 +509,14 @@ impl Env {
     /// If the address is in use, not local, or not permitted.
     pub fn listen(&self, addr: SocketAddr) -> io::Result<Listener> {
         self.0.backend.listen(addr)
+    }
+
+    /// As [`listen`](Self::listen), but connections are refused until [`ReservedPort::listen`] is called.
+    ///
+    /// # Errors
+    /// If the address is in use, not local, or not permitted.
+    pub fn reserve_port(&self, addr: SocketAddr) -> io::Result<ReservedPort> {
+        self.0.backend.reserve_port(addr)
     }
 
     /// Looks up the IP addresses of a host name. In production, each lookup occupies a thread until the system's

@@ -200,6 +200,10 @@ impl Backend for Production {
         Listener::bind(addr)
     }
 
+    fn reserve_port(&self, addr: SocketAddr) -> io::Result<crate::ReservedPort> {
+        crate::ReservedPort::bind(addr)
+    }
+
     fn interface_addresses(&self) -> Option<Vec<InterfaceAddress>> {
         interfaces::addresses()
     }

@@ -19,6 +19,65 @@ const BACKLOG: i32 = 1024;
 /// Interval between TCP keepalive probes.
 const ASK_EVERY: Duration = Duration::from_secs(30);
 
+/// A TCP port that no other socket can take, and that refuses connections.
+#[derive(Debug)]
+pub struct ReservedPort(Reservation);
+
+#[derive(Debug)]
+enum Reservation {
+    Bound(Socket),
+    Listening(Listener),
+}
+
+impl ReservedPort {
+    pub(crate) fn bind(addr: SocketAddr) -> io::Result<Self> {
+        let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
+        socket.set_nonblocking(true)?;
+
+        // After a restart, connections of the previous process may still hold the port. But Linux lets sockets with
+        // `SO_REUSEADDR` share a port as long as none listens, so the option is set only while it is needed.
+        if socket.bind(&addr.into()).is_err() {
+            socket.set_reuse_address(true)?;
+            socket.bind(&addr.into())?;
+            socket.set_reuse_address(false)?;
+        }
+        Ok(Self(Reservation::Bound(socket)))
+    }
+
+    pub(crate) fn listening(listener: Listener) -> Self {
+        Self(Reservation::Listening(listener))
+    }
+
+    /// Returns the bound address.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        match &self.0 {
+            Reservation::Bound(socket) => {
+                socket.local_addr()?.as_socket().ok_or_else(|| io::ErrorKind::InvalidData.into())
+            }
+            Reservation::Listening(listener) => listener.local_addr(),
+        }
+    }
+
+    /// Begins to accept connections. Must be called within a tokio runtime.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    pub fn listen(self) -> io::Result<Listener> {
+        match self.0 {
+            Reservation::Bound(socket) => {
+                // Connections inherit the option. Without it, they would keep the next process from the port.
+                socket.set_reuse_address(true)?;
+                socket.listen(BACKLOG)?;
+                TcpListener::from_std(socket.into()).map(Listener::Tcp)
+            }
+            Reservation::Listening(listener) => Ok(listener),
+        }
+    }
+}
+
 /// Accepts client connections.
 #[derive(Debug)]
 pub enum Listener {
@@ -31,13 +90,7 @@ pub enum Listener {
 impl Listener {
     /// Binds a local address. Must be called within a tokio runtime.
     pub(crate) fn bind(addr: SocketAddr) -> io::Result<Self> {
-        let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
-        // After a restart, connections of the previous process may still hold the port.
-        socket.set_reuse_address(true)?;
-        socket.set_nonblocking(true)?;
-        socket.bind(&addr.into())?;
-        socket.listen(BACKLOG)?;
-        TcpListener::from_std(socket.into()).map(Self::Tcp)
+        ReservedPort::bind(addr)?.listen()
     }
 
     /// Returns the next connection and its peer address.

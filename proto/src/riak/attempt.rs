@@ -38,13 +38,18 @@ pub fn of_delete(payload: Bytes) -> (Option<Bytes>, u32) {
 /// Numbers the put or delete whose whole frame is in `frame`. A delete also needs a `request_id`, while a put has its own.
 pub fn append(frame: &mut BytesMut, request_id: Option<Bytes>, attempt: u32) {
     let fields = DeleteExtension { request_id, attempt: Some(attempt) }.encode_to_vec();
+    append_fields(frame, &fields);
+}
+
+/// Appends encoded fields to the message whose whole frame is in `frame`.
+pub(super) fn append_fields(frame: &mut BytesMut, fields: &[u8]) {
     let Some(prefix) = frame.first_chunk_mut::<4>() else { return };
     let added = u32::try_from(fields.len()).unwrap_or(u32::MAX);
-    // No server accepts a frame that long, with or without a number.
+    // No server accepts a frame that long, with or without the fields.
     let Some(len) = u32::from_be_bytes(*prefix).checked_add(added) else { return };
 
     *prefix = len.to_be_bytes();
-    frame.put_slice(&fields);
+    frame.put_slice(fields);
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ pub mod code;
 pub mod error;
 pub mod error_code;
 pub mod feed;
+pub mod go_away;
 pub mod http;
 pub mod messages;
 pub mod pbc;

@@ -21,6 +21,7 @@
 
 #![forbid(unsafe_code)]
 
+mod clients;
 pub mod config;
 mod error;
 pub mod files;

@@ -5,30 +5,39 @@ use crate::{
     config::{ClientListener, Config},
 };
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use rondel_core::env::{Env, Listener};
+use rondel_core::env::{Env, Listener, ReservedPort};
 use rondel_server::pbc::PbLimits;
 use std::{collections::BTreeMap, io, net::SocketAddr};
 
-/// The open listener of a client interface.
+/// The port of a client interface.
 pub(crate) struct BoundInterface {
     /// The configuration key of the address.
     pub(crate) key: &'static str,
-    pub(crate) listener: Listener,
+    pub(crate) port: ReservedPort,
     /// The bound address, with the port that the system chose if the configuration says 0.
     pub(crate) address: SocketAddr,
 }
 
-/// Opens the listeners of the configured client interfaces.
+impl BoundInterface {
+    fn new(env: &Env, key: &'static str, address: SocketAddr) -> Result<Self, NodeError> {
+        let failed = |source| NodeError::Listen { key, address, source };
+        let port = env.reserve_port(address).map_err(failed)?;
+        let address = port.local_addr().map_err(failed)?;
+        Ok(Self { key, port, address })
+    }
+}
+
+/// Binds the ports of the configured client interfaces, which refuse connections for now.
 ///
 /// An optional interface that is on its default address is skipped if the port is taken, for example by another node.
-pub(crate) fn listen_for_clients(
+pub(crate) fn bind_client_ports(
     env: &Env,
     wanted: &[ClientListener],
 ) -> Result<Vec<BoundInterface>, NodeError> {
     let mut bound = Vec::new();
     for &ClientListener { key, address, is_meant } in wanted {
-        match listen(env, key, address) {
-            Ok((listener, address)) => bound.push(BoundInterface { key, listener, address }),
+        match BoundInterface::new(env, key, address) {
+            Ok(interface) => bound.push(interface),
             Err(ref error @ NodeError::Listen { ref source, .. }) if !is_meant => tracing::warn!(
                 error = format!("{error}: {source}"),
                 "this listener is disabled: choose another port with --set {key}=ADDRESS:PORT, or none"
@@ -128,7 +137,7 @@ mod tests {
         let listen = |is_meant| {
             let wanted = [ClientListener { key: "listen.http", address: at, is_meant }];
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            runtime.block_on(async { listen_for_clients(&Env::production(), &wanted) })
+            runtime.block_on(async { bind_client_ports(&Env::production(), &wanted) })
         };
         assert!(listen(false).unwrap().is_empty());
         assert!(listen(true).err().unwrap().to_string().contains("(listen.http)"));

@@ -1,10 +1,11 @@
-//! A running node and its graceful shutdown: clients are drained first, then core stops, and the admin listener last.
+//! A running node and its graceful shutdown: the health checks fail first, then clients are drained, then core stops, and
+//! the admin listener last.
 
 use crate::{config::Config, retirement, shortage};
 use rondel_admin::serve::AdminServer;
 use rondel_core::node::{Cluster, NodeState};
 use rondel_server::Guard;
-use std::time::Duration;
+use std::{future::pending, mem, time::Duration};
 use tokio::sync::{oneshot, watch};
 
 /// How long requests in progress may take once the node stops.
@@ -55,8 +56,14 @@ impl Node {
     /// Shuts the node down, after at most ten seconds for requests in progress.
     ///
     /// With [`StopReason::Left`], it also waits up to a minute for the cluster to remove the node.
-    pub async fn stop(mut self, reason: StopReason) {
-        self.stop_serving(reason).await;
+    pub async fn stop(self, reason: StopReason) {
+        self.stop_hurried_by(reason, pending()).await;
+    }
+
+    /// As [`stop`](Self::stop), but once `hurry` completes, the node closes idle connections without waiting for their
+    /// clients to fall quiet.
+    pub async fn stop_hurried_by(mut self, reason: StopReason, hurry: impl Future<Output = ()>) {
+        self.stop_serving(reason, hurry).await;
         self.close().await;
     }
 
@@ -65,7 +72,7 @@ impl Node {
     /// With `cluster.peers`, the next start joins as a new node. So this one waits for `requested`, or its supervisor would
     /// restart it and undo the decommissioning. If the node had left before its start, the result is to restart at once.
     pub async fn retire(mut self, requested: impl Future<Output = ()>) -> StopReason {
-        self.stop_serving(StopReason::Left).await;
+        self.stop_serving(StopReason::Left, pending()).await;
         let mut reason = StopReason::Left;
 
         if let Some(departure) = self.cluster.operator().departure().filter(|_| !self.config.peers.is_empty())
@@ -89,10 +96,22 @@ impl Node {
         reason
     }
 
-    async fn stop_serving(&mut self, reason: StopReason) {
+    async fn stop_serving(&mut self, reason: StopReason, hurry: impl Future<Output = ()>) {
         let env = self.cluster.env();
-        self.stop_clients.send_replace(true);
-        if env.timeout(DRAIN_TIMEOUT, &mut self.clients_drained).await.is_err() {
+        self.admin.readiness_gate().close("it is stopping");
+        let stop_clients = mem::take(&mut self.stop_clients);
+        stop_clients.send_replace(true);
+
+        let drained = async {
+            tokio::select! {
+                biased;
+                _ = &mut self.clients_drained => return,
+                // The listeners linger only as long as the sender lives.
+                () = hurry => drop(stop_clients),
+            }
+            let _ = (&mut self.clients_drained).await;
+        };
+        if env.timeout(DRAIN_TIMEOUT, drained).await.is_err() {
             tracing::warn!("aborting client requests that did not finish within {DRAIN_TIMEOUT:?}");
         }
         // Counters that are not saved in time are lost, as if the node had been killed.

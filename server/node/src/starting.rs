@@ -1,15 +1,17 @@
 //! Assembles and starts a node.
 //!
-//! The listeners are bound first, so that an occupied port is reported before anything is written. Then the admin
-//! listener answers, so that health checks show the progress of the start. Then core starts. Clients are served last.
+//! The ports are bound first, so that an occupied one is reported before anything is written. Then the admin listener
+//! answers, so that health checks show the progress of the start. Then core starts. Until it is ready, the client ports
+//! refuse connections, so that clients and load balancers take another node.
 
 use crate::{
     Node, NodeError,
+    clients::ClientListeners,
     config::{Config, DYNAMODB_LISTENER, ReadText, S3_LISTENER},
     files::write_private,
     listeners::{
-        BoundInterface, advertised, bound_addresses, certificate_names, connections_max, listen,
-        listen_for_clients,
+        BoundInterface, advertised, bind_client_ports, bound_addresses, certificate_names, connections_max,
+        listen,
     },
     origin::refuse_if_expected,
     peers::{AdminPeers, JoinLogin},
@@ -17,7 +19,6 @@ use crate::{
     retirement, services,
     settings::{node_config, s3_api_config, s3_config},
 };
-use futures_util::future::join_all;
 use metrics_exporter_prometheus::PrometheusRecorder;
 use rondel_access::Access;
 use rondel_admin::{
@@ -26,7 +27,7 @@ use rondel_admin::{
 };
 use rondel_core::{
     env::Env,
-    node::{Builder, Cluster, NodeState, StartPhase},
+    node::{Builder, Cluster, StartPhase},
     proto::boxed,
 };
 use rondel_dynamodb::TableStore;
@@ -36,23 +37,15 @@ use rondel_s3::Store;
 use rondel_search::Search;
 use rondel_server::snapshot::MetricsTap;
 use rondel_server::{
-    DeliveryTargets, Guard, NodeServices,
-    admission::SlowLog,
-    audit::Audit,
-    delegation::Delegations,
-    feeds::Pusher,
-    interfaces::{self, ListenerContext},
-    s3_delivery::HttpTransport,
-    tls::Tls,
+    DeliveryTargets, Guard, NodeServices, admission::SlowLog, audit::Audit, delegation::Delegations,
+    feeds::Pusher, interfaces::ListenerContext, s3_delivery::HttpTransport, tls::Tls,
 };
 use rondel_spool::Spool;
 use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 /// The file in the data directory where a bootstrapping node saves the join token for the other initial members.
 pub const TOKEN_FILE: &str = "join-token";
-/// How long early clients wait for a starting node before it tells them why it is not ready.
-const READY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A node whose ports are bound and whose admin listener answers, but whose data directory is not open yet.
 pub struct StartingNode {
@@ -85,7 +78,7 @@ impl StartingNode {
     /// A port is taken, or a setting or a file that the configuration names can't be used.
     pub fn new(env: &Env, config: Config, read_text: ReadText) -> Result<Self, NodeError> {
         let (admin_listener, admin_address) = listen(env, "listen.admin", config.admin)?;
-        let interfaces = listen_for_clients(env, &config.clients)?;
+        let interfaces = bind_client_ports(env, &config.clients)?;
         let exporter = Arc::new(recorder());
         let recorder = Arc::new(MetricsTap::new(exporter.clone(), &LATENCY_BOUNDS));
         let connections_max = connections_max(interfaces.len());
@@ -247,6 +240,7 @@ impl StartingNode {
         parts.log_filter = self.log_filter;
         parts.s3_policy = Some(rondel_s3_api::policy_allows_listing);
         parts.s3_key_file = self.key_file;
+        admin.readiness_gate().close("it is starting");
         admin.attach(parts);
         let reload = env.worker("certificate-reload");
         reload.spawn((tls, reload.clone(), access), |(tls, worker, access)| tls.keep_as(worker, access));
@@ -254,12 +248,6 @@ impl StartingNode {
         if let Some(token) = cluster.join_token().filter(|_| config.peers.is_empty()) {
             save_token(&config.dir, &token)?;
         }
-        let address_of = |key| {
-            let bound = self.interfaces.iter().find(|bound| bound.key == key);
-            bound.map_or_else(|| "none".to_owned(), |bound| bound.address.to_string())
-        };
-        let [pb, http, s3, dynamodb] =
-            ["listen.pb", "listen.http", S3_LISTENER, DYNAMODB_LISTENER].map(address_of);
         for (listener, address) in advertised(&config, &self.interfaces) {
             cluster.advertise(listener, &address);
         }
@@ -288,38 +276,16 @@ impl StartingNode {
             DYNAMODB_LISTENER => table_listener.clone().expect("its address is bound").open(),
             _ => unreachable!("the configuration has no client listener `{key}`"),
         };
-        let clients_drained = serve_clients(&cluster, self.interfaces, open, clients_stopping);
-        tracing::info!(
-            node = cluster.name(), %pb, %http, %s3, %dynamodb, admin = %self.admin_address,
-            cluster = %cluster.listen_addr(), "listening"
-        );
+        let listeners = ClientListeners {
+            cluster: cluster.clone(),
+            servers: self.interfaces.iter().map(|bound| open(bound.key)).collect(),
+            interfaces: self.interfaces,
+            admin_address: self.admin_address,
+            gate: admin.readiness_gate(),
+        };
+        let clients_drained = listeners.spawn(clients_stopping);
         Ok(Node { config, cluster, guard, admin, stop_clients, clients_drained })
     }
-}
-
-/// Serves all client interfaces until `stopping` turns true. The result fires once the last request is answered.
-fn serve_clients(
-    cluster: &Cluster,
-    interfaces: Vec<BoundInterface>,
-    open: impl Fn(&str) -> interfaces::Serve,
-    mut stopping: watch::Receiver<bool>,
-) -> oneshot::Receiver<()> {
-    let serve = |bound: BoundInterface| open(bound.key)(bound.listener, stopping.clone());
-    let serving = join_all(interfaces.into_iter().map(serve).collect::<Vec<_>>());
-    let (drained, on_drained) = oneshot::channel();
-    let (env, mut state) = (cluster.env().clone(), cluster.state());
-    cluster.env().worker("client-listeners").spawn_essential(async move {
-        // Clients of a restarting node wait a moment in the listen queue rather than get errors.
-        let is_soon = |state: &NodeState| matches!(state, NodeState::Starting | NodeState::Meeting { .. });
-        tokio::select! {
-            _ = env.timeout(READY_TIMEOUT, state.wait_for(|state| !is_soon(state))) => {}
-            _ = stopping.wait_for(|stops| *stops) => {}
-        }
-        serving.await;
-        // The receiver is gone if draining has timed out.
-        let _ = drained.send(());
-    });
-    on_drained
 }
 
 fn save_token(dir: &Path, token: &str) -> Result<(), NodeError> {

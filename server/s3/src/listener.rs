@@ -104,6 +104,8 @@ pub(crate) struct Service {
     metrics: Metrics,
     next_request_id: AtomicU64,
     dynamodb: Option<RequestHandler>,
+    /// Fails the health checks at shutdown.
+    stop: watch::Receiver<bool>,
 }
 
 impl Service {
@@ -153,6 +155,7 @@ impl Service {
             budget: node.budget(body::MEMORY_BYTES),
             metrics: Metrics::new(context.recorder),
             dynamodb: context.dynamodb.clone(),
+            stop: watch::channel(false).1,
         }
     }
 
@@ -162,7 +165,8 @@ impl Service {
         (config.connections, config.refused) =
             (self.metrics.connections.clone(), self.metrics.refused.clone());
         config.is_bulk = |headers| headers.contains_key(s3s::header::X_AMZ_COPY_SOURCE);
-        let (gateway, service) = (self.gateway.clone(), Arc::new(self));
+        let gateway = self.gateway.clone();
+        let service = Arc::new(Self { stop: stop.clone(), ..self });
         let respond = move |guest, request| Arc::clone(&service).respond(guest, request);
         gateway.serve(listener, stop, config, respond).await;
     }

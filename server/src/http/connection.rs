@@ -9,6 +9,8 @@ use super::{
 use crate::{
     connection_limit::{SEE_OFF_MAX, observed, see_off},
     guard::Guard,
+    impairment::{CONNECTION_AGE_MAX, ImpairmentCache},
+    shutdown::{Phase, Shutdown},
     timeouts::TimeoutStream,
 };
 use bytes::Bytes;
@@ -16,6 +18,7 @@ use futures_util::FutureExt as _;
 use hyper::{
     HeaderMap, Request, Response,
     body::{Body, Incoming},
+    header::{CONNECTION, HeaderValue},
     rt::{Sleep, Timer},
     server::conn::http1,
     service::service_fn,
@@ -24,6 +27,7 @@ use hyper_util::rt::TokioIo;
 use metrics::Counter;
 use parking_lot::Mutex;
 use rondel_core::{
+    Cluster,
     env::{BoxFuture, Env, Stream},
     request::{ClientConnection, RequestOrigin},
 };
@@ -35,7 +39,6 @@ use std::{
     task::{Context, Poll},
     time::{Duration, Instant},
 };
-use tokio::sync::watch;
 
 /// A connection's buffers are this much larger than the longest header. A paused transfer holds one of them.
 const BUFFER_SLACK_BYTES: usize = 64 << 10;
@@ -43,6 +46,8 @@ const BUFFER_SLACK_BYTES: usize = 64 << 10;
 /// The settings that the connections of one listener share.
 pub(crate) struct Connections {
     pub(crate) env: Env,
+    pub(crate) cluster: Cluster,
+    pub(crate) impairment: Arc<ImpairmentCache>,
     pub(crate) guard: Guard,
     pub(crate) limits: HttpLimits,
     /// Whether header names are sent in title case, as Riak sends them, or in lower case.
@@ -54,12 +59,12 @@ pub(crate) struct Connections {
 }
 
 impl Connections {
-    /// Serves a client until either side closes. When `stop` turns true, the current request is the last.
+    /// Serves a client until either side closes. A stopping or impaired node asks it to reconnect.
     pub(crate) async fn converse<R, F, B, E>(
         self: Arc<Self>,
         stream: Stream,
         client: ClientConnection,
-        stop: watch::Receiver<bool>,
+        shutdown: Shutdown,
         respond: R,
     ) where
         R: Fn(ConnectionIdentity, Request<Incoming>) -> F + Send + 'static,
@@ -69,7 +74,7 @@ impl Connections {
     {
         let offload = Arc::new(Offload::default());
         let connection =
-            Box::pin(Arc::clone(&self).serve(Arc::clone(&offload), stream, client, stop, respond));
+            Box::pin(Arc::clone(&self).serve(Arc::clone(&offload), stream, client, shutdown, respond));
         offload.run(&self.env, connection).await;
     }
 
@@ -78,7 +83,7 @@ impl Connections {
         offload: Arc<Offload>,
         stream: Stream,
         client: ClientConnection,
-        mut stop: watch::Receiver<bool>,
+        shutdown: Shutdown,
         respond: R,
     ) where
         R: Fn(ConnectionIdentity, Request<Incoming>) -> F,
@@ -92,7 +97,7 @@ impl Connections {
                 Ok(Ok(line)) => line,
                 _ => return,
             },
-            _ = stop.wait_for(|&stop| stop) => return,
+            () = shutdown.reaches(Phase::Closing) => return,
         };
         let met = ConnectionIdentity {
             guest: self.guard.guest(&line, from),
@@ -107,12 +112,18 @@ impl Connections {
         let env = &self.env;
         let met = &met;
         let cancellation = &met.cancellation;
+        let opened_at = env.now();
+        let is_last = &|now: Instant| {
+            let is_old = now >= opened_at + CONNECTION_AGE_MAX;
+            shutdown.has_begun() || (is_old && self.impairment.get(&self.cluster, now).is_some())
+        };
         let service = service_fn(move |request: Request<Incoming>| {
+            let began = env.now();
             let may_write = !request.method().is_safe();
             cancellation.allow(false);
             cancellation.watch(may_write);
             let origin = match may_write {
-                true => attempt::identify(RequestOrigin::new(&client, env.now()), request.headers()),
+                true => attempt::identify(RequestOrigin::new(&client, began), request.headers()),
                 false => RequestOrigin::default(),
             };
 
@@ -123,8 +134,11 @@ impl Connections {
 
             async move {
                 offload.switch(is_bulk || is_upload).await;
-                let response = origin.scope(response).await;
+                let mut response = origin.scope(response).await;
                 cancellation.watch(false);
+                if is_last(began) {
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                }
 
                 let is_download = response.body().size_hint().lower() > SMALL_BODY_BYTES_MAX;
                 offload.switch(is_bulk || is_download).await;
@@ -141,15 +155,12 @@ impl Connections {
             .title_case_headers(self.has_title_case)
             .half_close(true)
             .serve_connection(TokioIo::new(watched), service);
-        let stopping = async move {
-            let _ = stop.wait_for(|&stop| stop).await;
-        };
         let (ended, is_stopping) = {
             let mut connection = pin!(connection);
             tokio::select! {
                 biased;
                 ended = connection.as_mut() => (ended, false),
-                () = stopping => {
+                () = shutdown.reaches(Phase::Closing) => {
                     connection.as_mut().graceful_shutdown();
                     (connection.await, true)
                 }
@@ -157,7 +168,11 @@ impl Connections {
         };
         // The client may still be sending after a response that closes the connection.
         if !is_stopping && ended.as_ref().map_or_else(hyper::Error::is_parse, |()| true) {
-            see_off(&self.env, &mut stream.line, SEE_OFF_MAX).await;
+            tokio::select! {
+                biased;
+                () = see_off(&self.env, &mut stream.line, SEE_OFF_MAX) => {}
+                () = shutdown.reaches(Phase::Closing) => {}
+            }
         }
         if let Err(error) = ended {
             if is_clients_fault(&error) {

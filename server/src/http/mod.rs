@@ -142,9 +142,9 @@ pub struct Http {
     metrics: HttpMetrics,
     budget: Arc<Budget>,
     reads: ReadWindows,
-    impairment: ImpairmentCache,
+    impairment: Arc<ImpairmentCache>,
     stats: Arc<stats::Stats>,
-    /// Ends long polls at shutdown. [`Http::serve`] sets it.
+    /// Ends long polls and fails `/ping` at shutdown. [`Http::serve`] sets it.
     stop: watch::Receiver<bool>,
 }
 
@@ -174,7 +174,7 @@ impl Http {
             stats: stats::Stats::new(&env, source),
             server: Server::new(node),
             reads: ReadWindows::new(&env),
-            impairment: ImpairmentCache::default(),
+            impairment: Arc::default(),
             stop: watch::channel(false).1,
             env,
             limits,
@@ -200,7 +200,7 @@ impl Http {
     }
 
     /// Serves clients until `stop` turns true (or its sender is gone), and then until all requests are answered.
-    /// Connections that wait for a request are closed at once.
+    /// Each connection ends with its next response. Idle ones are closed once the clients have fallen quiet.
     pub async fn serve(self, listener: Listener, stop: watch::Receiver<bool>) {
         let door = ConnectionLimit {
             env: self.env.clone(),
@@ -215,6 +215,8 @@ impl Http {
         };
         let connections = Arc::new(connection::Connections {
             env: self.env.clone(),
+            cluster: self.cluster.clone(),
+            impairment: self.impairment.clone(),
             guard: self.guard.clone(),
             limits: self.limits,
             has_title_case: true,
@@ -222,9 +224,9 @@ impl Http {
             broken: self.metrics.connections_broken.clone(),
         });
         let http = Arc::new(Self { stop: stop.clone(), ..self });
-        let converse = |stream, client, stop| {
+        let converse = |stream, client, shutdown| {
             let http = Arc::clone(&http);
-            Arc::clone(&connections).converse(stream, client, stop, move |met, request| {
+            Arc::clone(&connections).converse(stream, client, shutdown, move |met, request| {
                 let http = Arc::clone(&http);
                 async move { route::answer(&http, &met, request).await }
             })

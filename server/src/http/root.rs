@@ -37,7 +37,9 @@ const RESOURCES: [(&str, &str); 17] = [
 /// Reports whether the node is ready, for load balancers.
 pub(super) fn ping(asked: &ParsedRequest<'_>) -> Result<Response, Refusal> {
     let cluster = &asked.http.cluster;
-    let reason = cluster.state().borrow().reason();
+    let is_stopping = *asked.http.stop.borrow();
+    let reason =
+        if is_stopping { Some("it is stopping".to_owned()) } else { cluster.state().borrow().reason() };
     match reason.or_else(|| cluster.operator().has_stepped_aside().then(|| "its disk hangs".to_owned())) {
         None => Ok(answer("text/html", "OK")),
         Some(why) => {

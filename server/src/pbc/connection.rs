@@ -5,6 +5,7 @@
 //! input is drained so that the client receives the error. Each response is sent as soon as it is complete. Pipelined
 //! requests wait in the socket and in a buffer of at most one frame.
 
+mod reconnect;
 mod transfer;
 
 use super::{
@@ -15,6 +16,7 @@ use crate::{
     admission::{Api, Outcome, ReadSlot, RequestMemory},
     connection_limit::SEE_OFF_MAX,
     operations::error_code,
+    shutdown::{Phase, Shutdown},
     tls::Line,
 };
 use bytes::{Bytes, BytesMut};
@@ -27,6 +29,7 @@ use rondel_core::{
 use rondel_proto::riak::{
     Code, Coded, ErrorCode, RiakError, attempt,
     feed::{self, FeedMessage as _, RondelFeedReq, RondelPollReq},
+    go_away,
     messages::*,
     pbc::{self, DecodeError, Frame, FrameError},
     range::RondelRangeReq,
@@ -34,7 +37,6 @@ use rondel_proto::riak::{
     transaction::{RondelTransactionReq, TransactionOp, TransactionOutcome},
 };
 use std::{io, pin::pin, time::Instant};
-use tokio::sync::watch;
 
 /// A streamed response is flushed in chunks of about this size.
 const OUT_BYTES: usize = 64 << 10;
@@ -53,6 +55,10 @@ enum End {
     Closed,
     #[error("the node is stopping")]
     Stopping,
+    #[error("the node is stopping, and has dropped a request that was waiting")]
+    Interrupted,
+    #[error("the client was asked to reconnect")]
+    WentAway,
     #[error("closed while idle to admit another client")]
     Idle,
     #[error("the client took too long to send a request or to take an answer")]
@@ -116,6 +122,10 @@ pub(super) struct Connection<'a, S> {
     heard: Instant,
     /// Whether the current response is a stream that is partly sent.
     is_streaming: bool,
+    /// Whether the client has opted in to [`go_away`].
+    takes_go_away: bool,
+    /// When the connection last checked whether the node is impaired.
+    checked_at: Instant,
     /// Wakes the connection periodically to check its timeouts.
     alarm: BoxFuture,
 }
@@ -139,17 +149,23 @@ impl<'a, S: PbService> Connection<'a, S> {
             active,
             heard: active,
             is_streaming: false,
+            takes_go_away: false,
+            checked_at: active,
             alarm,
         }
     }
 
     /// Serves the client until either side closes.
-    pub(super) async fn run(mut self, mut stop: watch::Receiver<bool>) {
-        let mut stopping = pin!(async move {
-            let _ = stop.wait_for(|&stop| stop).await;
-        });
+    pub(super) async fn run(mut self, shutdown: Shutdown) {
+        let mut stopping = pin!(shutdown.reaches(Phase::Lingering));
+        let mut has_lingered = false;
         let end = loop {
             match self.serve_one(&mut stopping).await {
+                Ok(Next::Request) if self.must_go_away(&shutdown) => break self.go_away(&shutdown).await,
+                Ok(Next::Request) if shutdown.has_begun() => {
+                    has_lingered = true;
+                    stopping.set(shutdown.reaches(Phase::Lingering));
+                }
                 Ok(Next::Request) => {}
                 Ok(Next::Tls) => {
                     let plain = self.line;
@@ -158,6 +174,12 @@ impl<'a, S: PbService> Connection<'a, S> {
                         Err(error) => break error.into(),
                     }
                     self.who = self.shared.guard.guest(&self.line, self.who.from);
+                }
+                Err(End::Stopping) if self.takes_go_away => break self.go_away(&shutdown).await,
+                // Riak's clients can't be asked to reconnect. They are least likely to be sending just after a response.
+                Err(End::Stopping) if !has_lingered => {
+                    has_lingered = true;
+                    stopping.set(shutdown.reaches(Phase::Closing));
                 }
                 Err(end) => break end,
             }
@@ -173,6 +195,7 @@ impl<'a, S: PbService> Connection<'a, S> {
             Err(End::BadFrame(error)) => return Err(self.part(error.into(), stopping).await),
             other => other?,
         };
+        self.takes_go_away |= payload.as_deref().is_ok_and(go_away::opts_in);
         let began = self.active;
         let begins_tls = code == Code::RpbStartTls as u8
             && !self.line.is_tls()
@@ -437,7 +460,7 @@ impl<'a, S: PbService> Connection<'a, S> {
         let response = tokio::select! {
             biased;
             response = self.while_connected(response) => response??,
-            () = stopping => return Err(End::Stopping.into()),
+            () = stopping => return Err(End::Interrupted.into()),
         };
         response.put(&mut self.out);
         Ok(())
@@ -462,7 +485,7 @@ impl<'a, S: PbService> Connection<'a, S> {
         let page = tokio::select! {
             biased;
             page = self.while_connected(page) => page??,
-            () = stopping, if may_wait => return Err(End::Stopping.into()),
+            () = stopping, if may_wait => return Err(End::Interrupted.into()),
         };
         page.put(&mut self.out);
         Ok(())

@@ -42,12 +42,17 @@ use std::{sync::Arc, time::Duration};
 pub struct KvService {
     server: Server,
     node: Bytes,
+    impairment: crate::impairment::ImpairmentCache,
 }
 
 impl KvService {
     /// Returns the request handler of a node.
     pub fn from_services(node: Arc<NodeServices>) -> Self {
-        Self { node: Bytes::copy_from_slice(node.cluster.name().as_bytes()), server: Server::new(node) }
+        Self {
+            node: Bytes::copy_from_slice(node.cluster.name().as_bytes()),
+            server: Server::new(node),
+            impairment: crate::impairment::ImpairmentCache::default(),
+        }
     }
 
     /// Returns the request handler of a node with the default services.
@@ -206,7 +211,8 @@ impl PbService for KvService {
     }
 
     fn impairment(&self) -> Option<&'static str> {
-        crate::impairment::impairment(&self.server.node().cluster)
+        let cluster = &self.server.node().cluster;
+        self.impairment.get(cluster, cluster.env().now())
     }
 
     async fn get(&self, who: &Principal, request: RpbGetReq) -> Result<RpbGetResp, RiakError> {

@@ -456,9 +456,9 @@ impl<S: PbService> Shared<S> {
             refused: self.metrics.connections_refused.clone(),
         };
 
-        let converse = |stream, client, stop| {
+        let converse = |stream, client, shutdown| {
             let shared = Arc::clone(&self);
-            async move { Connection::new(&shared, stream, client).run(stop).await }
+            async move { Connection::new(&shared, stream, client).run(shutdown).await }
         };
         limit.serve(stop, converse).await;
     }

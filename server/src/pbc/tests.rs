@@ -440,8 +440,13 @@ fn a_stopped_listener_finishes_what_it_has_begun() {
         let rest = async {
             fixture.gate.arrived.notified().await;
             fixture.stop.send_replace(true);
+            // A request that is already on its way is still served.
+            let error = idle.ping().await.and(idle.ping().await).unwrap_err();
             assert!(
-                matches!(idle.ping().await, Err(ConnectionError::Closed | ConnectionError::Io(_))),
+                matches!(
+                    error,
+                    ConnectionError::Closed | ConnectionError::Io(_) | ConnectionError::OutOfStep
+                ),
                 "idle ones are closed"
             );
             fixture.gate.go.notify_one();

@@ -134,6 +134,23 @@ async fn a_stop_ends_event_streams_and_sockets_and_finishes_short_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stop_closes_the_port_and_answers_a_request_on_an_idle_connection() {
+    let mut bank = SingleNode::start(&[]).await;
+    let mut idle = bank.open("/visit/ada", "", "\r\n\r\n").await;
+    let address = ("127.0.0.1", bank.api);
+
+    let request = async {
+        // Each accepted connection counts as activity, so the server still lingers when it refuses the first.
+        while TcpStream::connect(address).await.is_ok() {}
+        idle.write_all(b"GET /visits/ada HTTP/1.1\r\nHost: bank\r\n\r\n").await.unwrap();
+    };
+    tokio::join!(request, bank.terminate());
+
+    assert_has(&rest_of(idle).await, "connection: close");
+    assert!(bank.node.wait().success());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_stop_cuts_an_endless_response_off_after_the_grace_period() {
     let mut bank = SingleNode::start(&["--impatient"]).await;
     let endless = bank.open("/endless", "", "\r\n\r\n").await;
@@ -243,11 +260,14 @@ impl SingleNode {
         stream
     }
 
-    /// Sends SIGTERM, and checks that the program returns by itself.
-    async fn stop(&mut self) {
+    async fn terminate(&self) {
         let kill = format!("kill {}", self.node.pid());
         assert!(Command::new("sh").args(["-c", &kill]).status().await.unwrap().success());
+    }
 
+    /// Sends SIGTERM, and checks that the program returns by itself.
+    async fn stop(&mut self) {
+        self.terminate().await;
         assert!(self.node.wait().success());
         assert!(!self.log().contains("aborting the program"), "{}", self.log());
     }

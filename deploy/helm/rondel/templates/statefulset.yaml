@@ -167,6 +167,8 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          # It must not ask for a majority, or the Service would lose the survivors of an outage. A node that is cut off
+          # asks its clients to reconnect instead.
           readinessProbe:
             httpGet: {path: "/health?complete=true", port: admin}
             # A node that leaves serves for 15 s after this probe has begun to fail.

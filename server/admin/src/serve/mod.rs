@@ -24,6 +24,7 @@ mod dynamodb;
 mod exposure;
 mod feeds;
 mod forks;
+mod gate;
 mod gauges;
 mod hints;
 mod hooks;
@@ -63,6 +64,7 @@ mod warnings;
 #[expect(deprecated, reason = "released paths stay")]
 pub use backup::unguarded_backup_router;
 pub use data::ListingPolicy;
+pub use gate::ReadinessGate;
 pub use key_file::{KeyFile, KeyFileError};
 pub use logs::LogFilter;
 #[doc(hidden)]

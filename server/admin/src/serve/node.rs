@@ -89,6 +89,7 @@ pub(crate) struct NodeAdmin {
     s3_backlogs: BacklogCache,
     table_lag_s: CachedQuery<Option<u64>>,
     pub(super) network: NetworkProber,
+    pub(super) gate: super::ReadinessGate,
     pub(super) peer_state: watch::Sender<crate::api::peers::PeerState>,
     /// Held while the node answers `/may-stop`.
     pub(super) stop_probe: tokio::sync::Mutex<Option<super::availability::StopSurvey>>,
@@ -148,6 +149,7 @@ impl NodeAdmin {
             network: NetworkProber::default(),
             peer_state: watch::Sender::default(),
             stop_probe: tokio::sync::Mutex::default(),
+            gate: super::ReadinessGate::default(),
             hinted: Mutex::default(),
             recorder,
             metrics,
@@ -463,9 +465,10 @@ impl AdminService for NodeAdmin {
             Some(cluster) => {
                 let mut health = health(&cluster.state().borrow());
                 // The node still forwards requests, but any that reads its disk may hang too.
-                if health.serving && cluster.operator().has_stepped_aside() {
+                let hang = cluster.operator().has_stepped_aside().then_some("its disk hangs");
+                if let Some(reason) = hang.or(self.gate.reason()).filter(|_| health.serving) {
                     health.serving = false;
-                    health.reason = Some("its disk hangs".into());
+                    health.reason = Some(reason.into());
                 }
                 Health { warnings: warnings::of(&self.told(cluster)), ..health }
             }

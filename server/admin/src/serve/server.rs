@@ -191,6 +191,12 @@ impl AdminServer {
         open_socket(&env, &self.authorizer, self.routes.clone(), self.stop.subscribe());
     }
 
+    /// Returns the gate with which the node fails `/health`.
+    #[must_use]
+    pub fn readiness_gate(&self) -> super::ReadinessGate {
+        self.node.gate.clone()
+    }
+
     /// Returns the sender that sets the answer of `/peer`.
     #[must_use]
     pub fn peer_state(&self) -> watch::Sender<PeerState> {

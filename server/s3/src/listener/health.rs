@@ -38,6 +38,7 @@ impl Service {
 
     fn is_ready(&self) -> bool {
         self.store.is_enabled()
+            && !*self.stop.borrow()
             && self.cluster.state().borrow().reason().is_none()
             && !self.cluster.operator().has_stepped_aside()
             && !self.gateway.has_wrong_clock()

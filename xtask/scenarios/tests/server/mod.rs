@@ -19,6 +19,7 @@ mod readers;
 mod registry;
 mod replica_moves;
 mod slow_requests;
+mod stops;
 mod touched_rows;
 mod transactions;
 
