@@ -8,10 +8,14 @@ use super::{
 use crate::{
     Cluster,
     caspaxos::decode,
-    dispatch::micros_until,
+    dispatch::{Reach, micros_until},
     register::RegisterError,
     reply::ReplyTo,
-    request::{RequestError, register::Target},
+    request::{
+        RequestError,
+        register::Target,
+        route::{Attempt, Candidates, Rejection, Repetition, RouteRules, Routed, Router},
+    },
     vnode::schema::values::NotUpgradedError,
 };
 use rondel_proto::{
@@ -37,7 +41,7 @@ pub(super) async fn ask(
     timeout: Duration,
 ) -> HostOutcome {
     let env = node.env();
-    let mut route = Route { detail, ..Route::new(node, address, action, timeout)? };
+    let mut route = RoutedCall { detail, ..RoutedCall::new(node, address, action, timeout)? };
     let mut failing_since = None;
 
     loop {
@@ -63,19 +67,21 @@ pub(super) async fn ask_once(
     action: EntityAction,
     timeout: Duration,
 ) -> HostOutcome {
-    Route::new(node, address, action, timeout)?.try_candidates().await
+    RoutedCall::new(node, address, action, timeout)?.try_candidates().await
 }
 
-struct Route<'a> {
+struct RoutedCall<'a> {
     node: &'a Cluster,
     /// The entity's register.
     target: Target,
     request: HostRequest,
     detail: ActionDetail,
     deadline: Instant,
+    /// The holder of the lease, once a candidate has named it.
+    holder: Option<NodeId>,
 }
 
-impl<'a> Route<'a> {
+impl<'a> RoutedCall<'a> {
     fn new(
         node: &'a Cluster,
         address: Address,
@@ -89,6 +95,7 @@ impl<'a> Route<'a> {
             request: HostRequest { address, may_acquire: true, action },
             detail: 0,
             deadline: node.env().now() + timeout,
+            holder: None,
         })
     }
 
@@ -99,32 +106,36 @@ impl<'a> Route<'a> {
 
     async fn try_candidates(&mut self) -> HostOutcome {
         let shared = self.node.shared();
-        let topology = shared.topology_for_requests().map_err(RequestError::not_serving)?;
-        if !self.target.has_majority(shared, &topology) {
-            crate::request::register::check_owners_have_type(shared, &topology, &self.target)?;
-            return Err(RegisterError::Unavailable);
-        }
+        let rules = RouteRules {
+            me: shared.me,
+            deadline: self.deadline,
+            repetition: Repetition::Never,
+            is_exclusive: false,
+            start_wait: Duration::ZERO,
+            retry_pause: RETRY_PAUSE,
+        };
 
-        let reach = shared.reach(shared.master.services[self.target.service].code);
-        let shard = self.node.entity_host().shard(&self.request.address);
-        for candidate in shard.candidates(&topology, &reach) {
-            let outcome = match self.send(candidate, true).await {
-                Err(RegisterError::Unavailable) => continue,
-                // A request to a dead holder would have an unknown outcome.
-                Ok(HostReply::Elsewhere(Some(holder))) if reach.up(holder) => self.send(holder, false).await,
-                outcome => outcome,
-            };
-            return match outcome {
-                Ok(HostReply::Elsewhere(Some(holder))) if reach.lacks_service(holder) => {
-                    let service = shared.master.services[self.target.service].name;
-                    let members = topology.name_of(holder);
-                    Err(RegisterError::not_upgraded(&NotUpgradedError::TypeLacking { service, members }))
-                }
-                Ok(HostReply::Elsewhere(_)) => Err(RegisterError::Unavailable),
-                outcome => outcome,
-            };
-        }
-        Err(RegisterError::Unavailable)
+        self.holder = None;
+        Router { shared, service: self.target.service, bytes: 0 }.route(rules, self).await
+    }
+
+    fn reach(&self) -> Reach {
+        let shared = self.node.shared();
+        shared.reach(shared.master.services[self.target.service].code)
+    }
+
+    /// Returns the error for a holder that is down or lacks the entity's type.
+    fn error_of_absent(&self, holder: NodeId) -> RegisterError {
+        let shared = self.node.shared();
+        let Some(topology) = shared.topology().filter(|_| self.reach().lacks_service(holder)) else {
+            return RegisterError::Unavailable;
+        };
+
+        let service = shared.master.services[self.target.service].name;
+        RegisterError::not_upgraded(&NotUpgradedError::TypeLacking {
+            service,
+            members: topology.name_of(holder),
+        })
     }
 
     async fn send(&mut self, to: NodeId, may_acquire: bool) -> HostOutcome {
@@ -134,19 +145,64 @@ impl<'a> Route<'a> {
             return host::handle(self.node, self.request.clone(), self.detail, self.deadline).await;
         }
 
+        let sent = shared.env.now();
         let head = Head {
             position: self.target.at.position,
             request_id: RequestId(self.detail),
-            deadline_us: micros_until(self.deadline, shared.env.now()),
+            deadline_us: micros_until(self.deadline, sent),
             ..shared.head(self.target.service, REQUEST)
         };
         let (reply, answer) = ReplyTo::channel();
         // Through `Shared::send`, the time in the application's method would count as the peer's latency.
         shared.transport.request(to, head, &[], self.request.encode(), reply);
 
-        match answer.until(&shared.env, self.deadline).await {
-            Ok(reply) => decode(&reply).map_err(|_| RegisterError::Unknown),
-            Err(failure) => Err(RegisterError::of(failure)),
+        let reply = answer.until(&shared.env, self.deadline).await.map_err(RegisterError::of)?;
+        shared.note_reply(to, sent);
+        decode(&reply).map_err(|_| RegisterError::Unknown)
+    }
+}
+
+impl Routed for RoutedCall<'_> {
+    type Reply = HostReply;
+    type Error = RegisterError;
+
+    fn candidates(&mut self) -> Result<Candidates, RegisterError> {
+        let shared = self.node.shared();
+        let topology = shared.topology_for_requests().map_err(RequestError::not_serving)?;
+        if !self.target.has_majority(shared, &topology) {
+            crate::request::register::check_owners_have_type(shared, &topology, &self.target)?;
+            return Err(RegisterError::Unavailable);
         }
+
+        let reach = self.reach();
+        let shard = self.node.entity_host().shard(&self.request.address);
+        match self.holder {
+            None => Ok(shard.candidates(&topology, &reach).into()),
+            Some(holder) if reach.up(holder) => Ok(Candidates::from_slice(&[holder])),
+            Some(holder) => Err(self.error_of_absent(holder)),
+        }
+    }
+
+    async fn attempt(
+        &mut self,
+        Attempt { node, .. }: Attempt,
+    ) -> Result<HostReply, (Rejection, RegisterError)> {
+        let may_acquire = self.holder.is_none();
+        let outcome = self.send(node, may_acquire).await;
+
+        let rejection = match outcome {
+            Ok(HostReply::Elsewhere(Some(holder))) if may_acquire => {
+                self.holder = Some(holder);
+                Rejection::Moved
+            }
+            Ok(HostReply::Elsewhere(_)) => Rejection::Final,
+            Err(RegisterError::Unavailable) => Rejection::Declined,
+            outcome => return outcome.map_err(|error| (Rejection::Final, error)),
+        };
+        Err((rejection, RegisterError::Unavailable))
+    }
+
+    fn failure(&mut self, last: Option<RegisterError>, _: bool) -> RegisterError {
+        last.unwrap_or(RegisterError::Unavailable)
     }
 }

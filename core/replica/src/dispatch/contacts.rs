@@ -11,6 +11,7 @@ use dashmap::DashMap;
 use rondel_proto::{frame::Head, id::NodeId};
 use rustc_hash::FxBuildHasher;
 use std::{
+    pin::pin,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -48,6 +49,36 @@ impl Shared {
     /// Whether a peer leaves a probe unanswered.
     pub(crate) fn is_silent(&self, peer: NodeId, now: Instant) -> bool {
         self.peers.contacts.with(peer).is_silent(now, self.env.lag().slowdown())
+    }
+
+    /// Waits for a peer's reply, and returns `None` as soon as the peer is silent.
+    pub(crate) async fn unless_silent<T>(
+        self: &Arc<Self>,
+        peer: NodeId,
+        service: usize,
+        reply: impl Future<Output = T>,
+    ) -> Option<T> {
+        let contacts = &self.peers.contacts;
+        let mut reply = pin!(reply);
+        if peer == self.me {
+            return Some(reply.await);
+        }
+
+        while !self.is_silent(peer, self.env.now()) {
+            let look_at = contacts.with(peer).look_again_at(self.env.now(), self.env.lag().slowdown());
+            if let Ok(reply) = self.env.timeout_at(look_at, &mut reply).await {
+                return Some(reply);
+            }
+            if !contacts.with(peer).is_fresh(self.env.now()) {
+                self.probe(peer, service);
+            }
+        }
+        None
+    }
+
+    /// Records a peer's reply to a request that was sent at `sent`, and not through [`Shared::send`].
+    pub fn note_reply(&self, peer: NodeId, sent: Instant) {
+        self.peers.contacts.answered(peer, sent, self.env.now());
     }
 
     /// Probes a peer on behalf of a request to `service`, unless a probe is in flight.

@@ -11,7 +11,7 @@ use crate::{
     vnode::master::{RowRequest, core_message},
 };
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use rondel_proto::{
     frame::Head,
     id::{NodeId, Position, Ver},
@@ -23,7 +23,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a batch waits for an owner. A node that has forwarded a write asks another coordinator after twice this time.
+/// How long a batch waits for its last owner, unless the others were slow too.
+pub(crate) const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(150);
+/// How long a batch waits for any owner. A node that has forwarded a write asks another coordinator after twice this time.
 pub(crate) const BATCH_TIMEOUT: Duration = Duration::from_millis(500);
 /// The writes of a late batch are sent again one by one. For this long afterwards no write is batched, so none is sent twice.
 const PAUSE_AFTER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -80,20 +82,40 @@ impl Shared {
 
 impl WriteBatch {
     async fn send(self, shared: Arc<Shared>) {
-        let deadlines = self.writes.iter().map(|write| write.deadline);
-        let deadline = deadlines.fold(shared.env.now() + BATCH_TIMEOUT, Instant::min);
+        let sent = shared.env.now();
+        let deadline =
+            self.writes.iter().map(|write| write.deadline).fold(sent + BATCH_TIMEOUT, Instant::min);
 
-        let requests = self.messages(shared.me).into_iter().map(|((node, service), message)| {
+        let messages = self.messages(shared.me);
+        let mut due = Vec::from_iter(messages.keys().map(|(node, _)| *node));
+        let requests = messages.into_iter().map(|((node, service), message)| {
             shared.metrics.write_batches.increment(1);
             let head = shared.head(service, core_message::ABSORB_BATCH);
             let outgoing = Outgoing { head, key: Bytes::new(), body: message.body.freeze(), deadline };
             let reply = shared.ask(node, service, outgoing);
-            async move { (message.entries, reply.await.unwrap_or_default()) }
+            async move { (node, message.entries, reply.await.unwrap_or_default()) }
         });
 
-        let replies = join_all(requests).await;
-        if replies.iter().any(|(_, reply)| reply.is_empty()) && shared.env.now() >= deadline {
-            *shared.requests.batch_timed_out_at.lock() = Some(deadline);
+        let mut requests = FuturesUnordered::from_iter(requests);
+        let mut replies = Vec::new();
+        let mut until = deadline;
+        while !due.is_empty() {
+            // The other owners probably make a quorum already.
+            if due.first() == due.last() {
+                let waited = shared.env.now() - sent;
+                until = until.min(sent + STRAGGLER_TIMEOUT.max(2 * waited));
+            }
+
+            let Ok(Some((node, entries, reply))) = shared.env.timeout_at(until, requests.next()).await else {
+                break;
+            };
+            due.remove(due.partition_point(|other| *other < node));
+            replies.push((entries, reply));
+        }
+
+        let is_incomplete = !due.is_empty() || replies.iter().any(|(_, reply)| reply.is_empty());
+        if is_incomplete && shared.env.now() >= until {
+            *shared.requests.batch_timed_out_at.lock() = Some(until);
         }
 
         let mut durable_slots = vec![0; self.writes.len()];

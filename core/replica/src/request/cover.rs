@@ -48,15 +48,67 @@ pub(super) struct Covers<'a> {
     lacking: Option<Lacking>,
     /// The members' hints. Requested only if some partition has no owner that can answer alone.
     kept: Option<Result<HintReports, Failure>>,
+    /// The member that has not reported, and that the plan treats as down.
+    silent: Option<SilentMember>,
     unfit: &'a Unfit,
     topology: &'a Topology,
     n: usize,
     is_durable: bool,
 }
 
+/// A member that does not answer, and is not marked down yet.
+struct SilentMember {
+    node: NodeId,
+    /// The owners for which it may hold hints.
+    hinted: Vec<NodeId>,
+}
+
+impl SilentMember {
+    fn new(shared: &Shared, topology: &Topology, node: NodeId) -> Self {
+        let now = shared.env.now();
+        let peers = shared.peers();
+        let may_keep_for = |owner: &NodeId| {
+            peers.get(&node).is_none_or(|peer| peer.is_newly_up(now) || peer.may_keep_for(*owner, now))
+        };
+        Self { node, hinted: topology.members.keys().copied().filter(may_keep_for).collect() }
+    }
+}
+
 impl<'a> Covers<'a> {
     /// Collects the current state from the members, for items with replication factor `n`.
     pub(super) async fn look(
+        shared: &Arc<Shared>,
+        topology: &'a Topology,
+        of: (usize, u8),
+        partitions: &[Partition],
+        unfit: &'a Unfit,
+    ) -> Self {
+        let mut covers = Self::with_lag(shared, topology, of, partitions, unfit).await;
+        if covers.needs_reports(partitions) {
+            covers.kept = Some(missed::ask_about(shared, topology, partitions).await);
+        }
+        covers
+    }
+
+    /// As [`Self::look`], but does not wait until one silent member is marked down.
+    pub(super) async fn look_past_silence(
+        shared: &Arc<Shared>,
+        topology: &'a Topology,
+        of: (usize, u8),
+        partitions: &[Partition],
+        unfit: &'a Unfit,
+    ) -> Self {
+        let mut covers = Self::with_lag(shared, topology, of, partitions, unfit).await;
+        if covers.needs_reports(partitions) {
+            let reports = missed::ask_all_but_one(shared, topology, partitions).await;
+            let silent = reports.as_ref().ok().and_then(|(_, silent)| *silent);
+            covers.silent = silent.map(|node| SilentMember::new(shared, topology, node));
+            covers.kept = Some(reports.map(|(reports, _)| reports));
+        }
+        covers
+    }
+
+    async fn with_lag(
         shared: &Arc<Shared>,
         topology: &'a Topology,
         (service, n): (usize, u8),
@@ -71,12 +123,24 @@ impl<'a> Covers<'a> {
             false => None,
         };
         let is_durable = shared.master.services[service].is_durable();
-        let mut covers =
-            Self { reach: look(), lacking, kept: None, unfit, topology, n: usize::from(n), is_durable };
-        if !partitions.iter().all(|partition| covers.one_is_enough(&covers.owners(*partition), *partition)) {
-            covers.kept = Some(missed::ask_about(shared, topology, partitions).await);
+        Self {
+            reach: look(),
+            lacking,
+            kept: None,
+            silent: None,
+            unfit,
+            topology,
+            n: usize::from(n),
+            is_durable,
         }
-        covers
+    }
+
+    fn needs_reports(&self, partitions: &[Partition]) -> bool {
+        !partitions.iter().all(|partition| self.one_is_enough(&self.owners(*partition), *partition))
+    }
+
+    fn is_silent(&self, node: NodeId) -> bool {
+        self.silent.as_ref().is_some_and(|silent| silent.node == node)
     }
 
     /// Returns the owners that answer for a partition, best first.
@@ -105,7 +169,11 @@ impl<'a> Covers<'a> {
                 );
             }
             // An owner that timed out, or is still building its index, may answer next time.
-            let code = if unfit.is_empty() { FailureCode::NotServing } else { FailureCode::NotReady };
+            let code = if unfit.is_empty() && self.silent.is_none() {
+                FailureCode::NotServing
+            } else {
+                FailureCode::NotReady
+            };
             return Err(Failure::because(code, why));
         }
         let not_ready = |why: &dyn std::fmt::Display| Failure::because(FailureCode::NotReady, why);
@@ -136,6 +204,18 @@ impl<'a> Covers<'a> {
             return Err(not_ready(
                 &"its available owners may lack writes, and the node with their hints is down",
             ));
+        }
+
+        // Nobody knows the hints on a silent member. An owner that has missed nothing shows that it took no write alone.
+        if let Some(silent) = &self.silent {
+            let is_current = |node: &NodeId| {
+                !silent.hinted.contains(node)
+                    && !kept.lacks(*node, partition)
+                    && !kept.is_uncompared(*node, partition)
+            };
+            if !asked.iter().any(is_current) {
+                return Err(not_ready(&"a member that may hold writes for its owners does not answer"));
+            }
         }
         Ok(Cover { owners, one_is_enough: false })
     }
@@ -190,8 +270,9 @@ impl<'a> Covers<'a> {
         let Self { reach, unfit, topology, n, .. } = self;
         let list = topology.preference_list(partition).strict(*n, Use::Read, |node| reach.up(node));
         let owners = list.entries().iter().map(|entry| (entry.node, entry.owned));
-        let mut owners: Vec<_> =
-            owners.filter(|(node, _)| !unfit.contains(&(*node, partition.index()))).collect();
+        let mut owners: Vec<_> = owners
+            .filter(|(node, _)| !unfit.contains(&(*node, partition.index())) && !self.is_silent(*node))
+            .collect();
         let behind = |node: NodeId| reach.behind(node) || reach.lacking(node);
         let slots = &topology.slots(partition).slots;
         let is_leaving = |node: NodeId| !slots.iter().any(|slot| slot.destined().node == node);
@@ -204,7 +285,8 @@ impl<'a> Covers<'a> {
     /// Returns the owners that are up, but have failed to answer for a partition.
     fn unfit_owners(&self, partition: Partition) -> Vec<NodeId> {
         let readers = self.topology.slots(partition).slots.iter().filter_map(|slot| slot.read_node());
-        let up = readers.map(|owner| owner.node).filter(|node| self.reach.up(*node));
+        let up =
+            readers.map(|owner| owner.node).filter(|node| self.reach.up(*node) && !self.is_silent(*node));
         up.filter(|node| self.unfit.contains(&(*node, partition.index()))).collect()
     }
 

@@ -4,6 +4,7 @@
 use super::{
     ask,
     holders::{Holders, check_versions},
+    loss::is_of_a_lost_node,
 };
 use crate::{
     dispatch::{PeerStatus, Shared},
@@ -301,6 +302,44 @@ pub(crate) async fn ask_about(
     ask_holders(shared, topology, Holders::of(topology, partitions)).await
 }
 
+/// As [`ask_about`], but does without the report of one member that is silent or lost, if no other is down. Returns that
+/// member too.
+#[boxed]
+pub(super) async fn ask_all_but_one(
+    shared: &Arc<Shared>,
+    topology: &Topology,
+    partitions: &[Partition],
+) -> Result<(HintReports, Option<NodeId>), Failure> {
+    let peers = shared.peers();
+    if peers.values().any(|peer| !peer.up) {
+        return Ok((ask_about(shared, topology, partitions).await?, None));
+    }
+
+    let holders = Holders::of(topology, partitions);
+    let asked =
+        holders.nodes.iter().filter_map(|node| peers.get_key_value(node)).map(async |(node, peer)| {
+            let report =
+                shared.unless_silent(*node, 0, report_of(shared, *node, peer, &holders.versions)).await;
+            (
+                *node,
+                report.unwrap_or_else(|| {
+                    Err(Failure::because(FailureCode::Unreachable, "a member does not answer"))
+                }),
+            )
+        });
+
+    let mut all = BTreeMap::new();
+    let mut silent = None;
+    for (node, report) in join_all(asked).await {
+        match report {
+            Err(failure) if silent.is_none() && is_of_a_lost_node(&failure) => silent = Some(node),
+            report => _ = all.insert(node, report?),
+        }
+    }
+    all.insert(shared.me, kept_here(shared, topology));
+    Ok((HintReports(all), silent))
+}
+
 #[boxed]
 async fn ask_holders(
     shared: &Arc<Shared>,
@@ -309,27 +348,27 @@ async fn ask_holders(
 ) -> Result<HintReports, Failure> {
     let peers = shared.peers();
     let up = holders.nodes.iter().filter_map(|node| Some((*node, peers.get(node).filter(|it| it.up)?)));
-    let asked = up.map(async |(node, peer)| match ask_for(shared, node, &holders.versions).await {
-        // Fall back to gossip for this member.
-        Err(failure) if is_of_another_release(&failure) => {
-            let hints = peer.hinted_nodes().map(|owner| (owner, Arcs::ALL)).collect();
-            let kept = KeptForOthers {
-                hints,
-                shared: Arcs::ALL,
-                is_writing: false,
-                up_ms: None,
-                is_unsure: false,
-                lacks: BTreeMap::new(),
-                others_lack: Arcs::NONE,
-                uncompared: Arcs::NONE,
-            };
-            Ok((node, kept))
-        }
-        kept => kept.map(|kept| (node, kept)),
-    });
-    let mut all = join_all(asked).await.into_iter().collect::<Result<BTreeMap<_, _>, _>>()?;
+    let asked =
+        up.map(async |(node, peer)| Ok((node, report_of(shared, node, peer, &holders.versions).await?)));
+    let mut all = join_all(asked).await.into_iter().collect::<Result<BTreeMap<_, _>, Failure>>()?;
     all.insert(shared.me, kept_here(shared, topology));
     Ok(HintReports(all))
+}
+
+/// Asks a member for its report, and falls back to gossip if it runs another release.
+async fn report_of(
+    shared: &Arc<Shared>,
+    node: NodeId,
+    peer: &PeerStatus,
+    versions: &Bytes,
+) -> Result<KeptForOthers, Failure> {
+    match ask_for(shared, node, versions).await {
+        Err(failure) if is_of_another_release(&failure) => {
+            let hints = peer.hinted_nodes().map(|owner| (owner, Arcs::ALL)).collect();
+            Ok(KeptForOthers { hints, shared: Arcs::ALL, ..KeptForOthers::none() })
+        }
+        kept => kept,
+    }
 }
 
 /// Returns whether a member does not support the request, or replies in another format.

@@ -45,7 +45,8 @@ mod releases;
 mod replica_calls;
 #[doc(hidden)]
 pub mod replica_lag;
-mod route;
+#[doc(hidden)]
+pub mod route;
 #[doc(hidden)]
 pub mod routing;
 mod rows;

@@ -110,7 +110,9 @@ pub(super) async fn ask_all(
     let others = holders.nodes.iter().filter(|node| **node != shared.me);
     let body = &Bytes::from([&topology.epoch.0.to_le_bytes()[..], &holders.versions[..]].concat());
     let answers = join_all(others.map(|node| async move {
-        let answer = ask(shared, service, *node, core_message::LATE, body.clone(), until).await?;
+        let answer = ask(shared, service, *node, core_message::LATE, body.clone(), until);
+        let answer = shared.unless_silent(*node, service, answer).await;
+        let answer = answer.ok_or_else(|| Failure::new(FailureCode::Unreachable))??;
         let answer = Msg::<Lacking>::from_bytes(answer);
         answer.map(|answer| answer.to_owned()).map_err(|bad| Failure::because(FailureCode::BadRequest, bad))
     }));

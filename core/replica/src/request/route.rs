@@ -1,6 +1,8 @@
 //! The driver of a [`Route`]: sends the attempts of a request that one node must run (docs/internals/routing.md).
 //!
-//! Updates of rows, operations on registers and commands of vnodes each implement [`Routed`], and differ only in that.
+//! Updates of rows, operations on registers, commands of vnodes and calls of entities each implement [`Routed`].
+
+pub use crate::routing::{Attempt, Rejection, Repetition, RouteRules};
 
 use crate::{
     dispatch::{Reach, Shared},
@@ -8,7 +10,7 @@ use crate::{
     limits::DEADLINE_MAX,
     overload::{prompt_answer_time, weight_of},
     reply::{Failure, FailureCode},
-    routing::{Attempt, Contact, Rejection, Route, RouteRules, RouteStep, RoutingNode, Watch},
+    routing::{Contact, Route, RouteStep, RoutingNode, Watch},
 };
 use rondel_proto::id::NodeId;
 use smallvec::SmallVec;
@@ -18,10 +20,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub(super) type Candidates = SmallVec<[NodeId; 4]>;
+pub type Candidates = SmallVec<[NodeId; 4]>;
 
 /// A request that one of several nodes runs.
-pub(super) trait Routed: Send {
+pub trait Routed: Send {
     type Reply: Send;
     type Error: Send;
 
@@ -49,16 +51,16 @@ pub(super) trait Routed: Send {
 }
 
 /// This node, as the route of one request sees it.
-pub(super) struct Router<'a> {
-    pub(super) shared: &'a Arc<Shared>,
-    pub(super) service: usize,
+pub struct Router<'a> {
+    pub shared: &'a Arc<Shared>,
+    pub service: usize,
     /// The size of the request, which determines the cost of a hedge.
-    pub(super) bytes: usize,
+    pub bytes: usize,
 }
 
 impl Router<'_> {
     /// Sends attempts until one succeeds, or the rules allow no further one.
-    pub(super) async fn route<R: Routed>(
+    pub async fn route<R: Routed>(
         mut self,
         rules: RouteRules,
         request: &mut R,

@@ -219,6 +219,8 @@ impl Routed for RoutedUpdate<'_> {
         if attempt.follows_loss {
             shared.metrics.retries.repeated_forwards.increment(1);
             self.spec.arrival = self.spec.arrival.map(Arrival::after_silence);
+            // A batch would wait for the lost node again.
+            self.spec.bulk = false;
         }
 
         let (rejection, error) = match self.run_on(attempt).await {

@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{
     dispatch::Shared,
+    env::Priority,
     reply::{Failure, FailureCode},
     ring::{Partition, REPLICAS_MAX},
     store::Gap,
@@ -25,6 +26,7 @@ use rondel_proto::{
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
+    pin::pin,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -129,6 +131,8 @@ struct BatchPlan {
 struct ScatterState {
     batches: Vec<Vec<Partition>>,
     unfit: Unfit,
+    /// The nodes whose answer has ever failed.
+    failed: BTreeSet<NodeId>,
     /// Why an owner could not answer, by partition.
     reasons: BTreeMap<u16, String>,
     /// The current timeout for a node's answer.
@@ -166,9 +170,9 @@ impl Scatter<'_> {
                     let until = self.until.min(env.now() + state.patience);
                     let mut requests = Vec::new();
                     for plan in &plans {
-                        requests.push(join_all(
-                            plan.parts.iter().map(|(node, parts)| ask(*node, parts.clone(), until)),
-                        ));
+                        requests.push(join_all(plan.parts.iter().map(|(node, parts)| {
+                            self.unless_silent(*node, &state, ask(*node, parts.clone(), until))
+                        })));
                     }
                     self.collect(plans, join_all(requests).await, &mut state, &mut gathered).await?;
 
@@ -185,6 +189,28 @@ impl Scatter<'_> {
         }
     }
 
+    /// Waits for a node's answer. A query leaves each node at most once, since a long page can delay the probes.
+    async fn unless_silent<T>(
+        &self,
+        node: NodeId,
+        state: &ScatterState,
+        answer: impl Future<Output = Asked<T>>,
+    ) -> Asked<T> {
+        let shared = self.shared;
+        let mut answer = pin!(answer);
+        if state.failed.contains(&node) {
+            return answer.await;
+        }
+
+        match shared.unless_silent(node, self.service, &mut answer).await {
+            Some(answer) => answer,
+            None if shared.affords(&shared.overload.read_hedges, 1, Priority::High) => {
+                Asked::Failed(Failure::because(FailureCode::Unreachable, "it does not answer"))
+            }
+            None => answer.await,
+        }
+    }
+
     fn begin(&self, topology: &Topology) -> ScatterState {
         let partitions = match self.within {
             Some(position) => vec![topology.partition(position)],
@@ -193,6 +219,7 @@ impl Scatter<'_> {
         ScatterState {
             batches: vec![partitions],
             unfit: Unfit::new(),
+            failed: BTreeSet::new(),
             reasons: BTreeMap::new(),
             patience: self.patience,
             passes_by: self.shared.env.now() + PASSING_MAX,
@@ -210,7 +237,7 @@ impl Scatter<'_> {
             let covers = MajorityCovers::look(self.shared, topology, of, &partitions, &state.unfit).await;
             return batches.map(|batch| BatchPlan::new(topology, batch, |at| covers.of(at))).collect();
         }
-        let covers = Covers::look(self.shared, topology, of, &partitions, &state.unfit).await;
+        let covers = Covers::look_past_silence(self.shared, topology, of, &partitions, &state.unfit).await;
         // The plan of the whole ring fails by itself, and names a partition.
         let is_whole = partitions.len() == 1 << topology.placement().bits.get();
         let side = if is_whole || self.is_tolerant { Ok(()) } else { covers.check_side() };
@@ -259,6 +286,7 @@ impl Scatter<'_> {
                             state.patience = more_patience;
                             state.passes_by = env.now() + PASSING_MAX;
                         }
+                        state.failed.insert(*node);
                         state.unfit.extend(parts.iter().map(|part| (*node, part.partition)));
                     }
                     Asked::Fatal(error) => return Err(error),

@@ -53,6 +53,12 @@ impl Contact {
         self.is_probing && self.silent_at(slowdown).is_some_and(|at| at <= now)
     }
 
+    /// Returns when a request that waits for the peer should look at it again.
+    #[must_use]
+    pub fn look_again_at(&self, now: Instant, slowdown: u32) -> Instant {
+        self.silent_at(slowdown).filter(|at| *at > now).unwrap_or(now + self.fresh_for())
+    }
+
     /// Returns when the peer counts as silent, unless it answers before.
     pub(super) fn silent_at(&self, slowdown: u32) -> Option<Instant> {
         let since = self.probed_since?;
@@ -65,7 +71,8 @@ impl Contact {
         FRESH_FOR + self.round_trip
     }
 
-    pub(super) fn is_fresh(&self, now: Instant) -> bool {
+    #[must_use]
+    pub fn is_fresh(&self, now: Instant) -> bool {
         self.confirmed_at.is_some_and(|at| now <= at + self.fresh_for())
     }
 

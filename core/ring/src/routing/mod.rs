@@ -261,8 +261,7 @@ impl Route {
         if !contact.is_fresh(now) {
             node.probe(peer);
         }
-        let silent_at = node.contact(peer).silent_at(node.slowdown()).filter(|at| *at > now);
-        Watch::Until(late_at.min(silent_at.unwrap_or(now + contact.fresh_for())))
+        Watch::Until(late_at.min(node.contact(peer).look_again_at(now, node.slowdown())))
     }
 
     /// Records the failure of the attempt in flight.

@@ -105,8 +105,9 @@ impl Header {
 pub(crate) struct SegmentFile {
     pub(super) bytes: Arc<dyn File>,
     path: PathBuf,
-    /// Whether the file had its full size when it became free.
-    is_prepared: bool,
+    /// Whether the file had its full size when it became free or began a segment. Growing it makes each fsync wait for the
+    /// file system's journal.
+    pub(super) is_prepared: bool,
 }
 
 impl SegmentFile {
@@ -114,14 +115,9 @@ impl SegmentFile {
         Ok(Self { bytes: disk.open(path, false)?, path: path.to_owned(), is_prepared: false })
     }
 
-    /// Returns whether the file has its full size. Growing it would make each fsync wait for the file system's journal.
-    pub(super) fn has_length(&self, segment_bytes: u64) -> bool {
-        self.bytes.len().is_ok_and(|len| len >= segment_bytes)
-    }
-
     /// Records whether the file has its full size, so that the free list can be searched without I/O.
     fn measured(self, segment_bytes: u64) -> Self {
-        Self { is_prepared: self.has_length(segment_bytes), ..self }
+        Self { is_prepared: self.bytes.len().is_ok_and(|len| len >= segment_bytes), ..self }
     }
 
     fn into_kept(self) -> io::Result<KeptSegment> {

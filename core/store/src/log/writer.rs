@@ -85,7 +85,7 @@ impl Writer {
         durable: u64,
         compresses: bool,
     ) -> Self {
-        let growing = !tail.file.has_length(config.segment_bytes);
+        let growing = !tail.file.is_prepared;
         Self {
             env,
             segments,
@@ -135,7 +135,7 @@ impl Writer {
             self.parity = Parity::new(tail.header.seed());
             self.copy_due = None;
             self.tail = tail;
-            self.growing = !self.tail.file.has_length(self.config.segment_bytes);
+            self.growing = !self.tail.file.is_prepared;
             self.torn = false;
             self.is_outdated = false;
         }

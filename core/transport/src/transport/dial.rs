@@ -140,7 +140,7 @@ async fn after_return(shared: &Shared, target: Target) -> Option<Dialled> {
 
     // Two nodes often dial each other at the same time, and then need no second attempt.
     let slowdown = shared.env.lag().slowdown();
-    shared.env.sleep_until(began + SECOND_ATTEMPT * slowdown).await;
+    shared.env.sleep_until(began + SECOND_ATTEMPT / 2 * slowdown).await;
     shared.detours.spend(1, Priority::High, shared.env.now(), slowdown).then_some(())?;
 
     let dialled = from_listener(shared, target).await.ok()?;

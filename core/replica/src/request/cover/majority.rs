@@ -24,6 +24,8 @@ pub(in crate::request) struct MajorityCovers<'a> {
     reach: Reach,
     /// The unread sides of moving slots that know no newer version of their partitions.
     confirmed: BTreeSet<NodeId>,
+    /// The members that leave a probe unanswered.
+    silent: Vec<NodeId>,
     unfit: &'a Unfit,
     topology: &'a Topology,
     n: u8,
@@ -39,7 +41,9 @@ impl<'a> MajorityCovers<'a> {
         unfit: &'a Unfit,
     ) -> Self {
         let reach = shared.reach(shared.master.services[service].code);
-        let mut covers = Self { reach, confirmed: BTreeSet::new(), unfit, topology, n };
+        let now = shared.env.now();
+        let silent = topology.members.keys().copied().filter(|node| shared.is_silent(*node, now)).collect();
+        let mut covers = Self { reach, confirmed: BTreeSet::new(), silent, unfit, topology, n };
 
         let mut to_confirm = BTreeMap::<NodeId, Vec<Partition>>::new();
         for &partition in partitions.iter().filter(|partition| !covers.has_stable_majority(**partition)) {
@@ -80,7 +84,10 @@ impl<'a> MajorityCovers<'a> {
         } else {
             return Err(Failure::because(FailureCode::NotReady, "no majority of its replicas can answer"));
         };
-        owners.retain(|(node, _)| is_fit(*node));
+
+        let is_prompt = |node| is_fit(node) && !self.silent.contains(&node);
+        let are_prompt_enough = quorums.can_witness(is_prompt);
+        owners.retain(|(node, _)| if are_prompt_enough { is_prompt(*node) } else { is_fit(*node) });
         Ok(Cover { owners, one_is_enough: false })
     }
 

@@ -57,9 +57,13 @@ impl Asking<'_> {
         let (now_ms, until) = (self.shared.env.unix_ms(), self.until.min(self.shared.env.now() + PATIENCE));
         let answers = join_all(owners.iter().map(|&(node, slots)| {
             let part = Part { partition: partition.index(), ver: topology.ver(partition), slots };
-            self.ask(node, vec![part], (self.limit, now_ms), until, true)
+            self.shared.unless_silent(
+                node,
+                self.service,
+                self.ask(node, vec![part], (self.limit, now_ms), until, true),
+            )
         }));
-        let pages = answers.await.into_iter().map(|answer| match answer {
+        let pages = answers.await.into_iter().map(|answer| match answer? {
             Ok(Answer::Page { entries, end }) => Some((entries, end)),
             Ok(Answer::Overtaken { .. } | Answer::Lacking { .. }) | Err(_) => None,
         });

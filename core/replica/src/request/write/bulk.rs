@@ -8,7 +8,7 @@ use super::{OwnPart, QuorumWrite, Ran, WriteSpec, Written, offer_to_links, submi
 use crate::{
     dispatch::{
         Shared,
-        write_batches::{BATCH_TIMEOUT, BatchedWrite},
+        write_batches::{BATCH_TIMEOUT, BatchedWrite, STRAGGLER_TIMEOUT},
     },
     quorum::{Achieved, AskId},
     reply::ReplyTo,
@@ -62,7 +62,7 @@ pub(super) async fn run(
     let are_all = |slots: u16| slots.count_ones() == u32::from(spec.quorum.n);
     let mut own_outcome = (&mut own_write).now_or_never();
     if own_outcome.is_none() && are_all(durable_slots | owned) {
-        let until = spec.deadline.min(shared.env.now() + BATCH_TIMEOUT);
+        let until = spec.deadline.min(shared.env.now() + STRAGGLER_TIMEOUT);
         own_outcome = Some(own_write.until(&shared.env, until).await);
     }
     if matches!(own_outcome, Some(Ok(_))) {

@@ -60,7 +60,7 @@ fn take_with_room(segments: &Mutex<Segments>) -> io::Result<SegmentFile> {
         _ => Ok(()),
     });
     match made_room {
-        Ok(()) => Ok(file),
+        Ok(()) => Ok(file.measured(segment_bytes)),
         Err(error) => {
             segments.lock().free.push(file);
             Err(error)

@@ -167,7 +167,7 @@ impl Driver {
         }
         let site = self.site.clone();
         let events = Box::pin(self.check_latency());
-        site.with_entities(None, Box::pin(site.with_table(None, events))).await?;
+        site.with_resting_entities(Box::pin(site.with_table(None, events))).await?;
         let audited = site.with_deleted_entities(Box::pin(self.audit())).await;
         audited.map_err(|violation| format!("at the end: {violation}"))?;
         for finale in late {

@@ -101,6 +101,7 @@ impl Driver {
         let traffic = Traffic::new(&site, gap, self.rng.fork());
 
         for story in stories {
+            site.until_all_may_stop().await?;
             let played = Box::pin(self.play_story(story, &traffic)).await;
             self.latency_counts = traffic.counts();
             played.map_err(|violation| format!("in {story:?}, with gaps of {gap:?}: {violation}"))?;
@@ -218,6 +219,19 @@ impl Site {
                 control.net().set_link(from, to, Link::default());
             }
         }
+    }
+
+    /// Waits until the cluster can spare any one node. A healed link, for example, is relayed for some more seconds.
+    async fn until_all_may_stop(&self) -> CheckResult {
+        let operator = self.first_node().await?.cluster.clone();
+        for node in self.cluster.nodes() {
+            let member = self.node(node).await?.cluster.node();
+            poll_until_ok(&self.run.control, ASK_EVERY, LIVENESS_MAX, async || {
+                operator.operator().may_stop(member).await.map_err(failed("may-stop"))
+            })
+            .await?;
+        }
+        Ok(())
     }
 
     async fn until_ready(&self, node: u32) -> CheckResult {

@@ -6,6 +6,8 @@ use std::{ops::Range, time::Duration};
 /// Dynamo's service level [Dynamo §2.2].
 const ORDINARY_BOUND: Duration = Duration::from_millis(300);
 const CONSENSUS_BOUND: Duration = Duration::from_secs(1);
+/// No other node may run an entity until the lease of its host has ended.
+const ENTITY_LEASE: Duration = Duration::from_secs(10);
 /// For this long after a fault, a node may still send a write to the failed one. Nobody can then learn its outcome.
 const UNNOTICED_MAX: Duration = Duration::from_millis(50);
 
@@ -41,7 +43,10 @@ pub(super) enum Probe {
     Write,
     /// An update of a map with a counter.
     Increment,
+    /// A query of a secondary index, over all partitions.
+    Query,
     ConsistentRead,
+    ConsistentQuery,
     ConsistentWrite,
     S3Read,
     S3Write,
@@ -75,19 +80,25 @@ impl Event {
         use Event::*;
         matches!(self, Kill | KillAfterReturn | Pause | Isolate | Cut | HangDisk)
     }
+
+    /// Whether clients may lose a node that hosts entities.
+    pub(super) fn may_lose_host(self) -> bool {
+        self.is_fault() && self != Self::HangDisk
+    }
 }
 
 impl Probe {
     fn bound(self) -> Duration {
         match self {
-            Self::Read | Self::AbsentRead | Self::Write | Self::Increment => ORDINARY_BOUND,
+            Self::Read | Self::AbsentRead | Self::Write | Self::Increment | Self::Query => ORDINARY_BOUND,
             _ => CONSENSUS_BOUND,
         }
     }
 
     /// Whether a node may send the request to a second coordinator while the first may still apply it.
     fn is_repeatable(self) -> bool {
-        matches!(self, Self::Read | Self::AbsentRead | Self::Write | Self::ConsistentRead | Self::S3Read)
+        use Probe::*;
+        matches!(self, Read | AbsentRead | Write | Query | ConsistentRead | ConsistentQuery | S3Read)
     }
 
     /// Judges a request that ran during `period`. `event_at` is the instant of the event, if that has come.
@@ -97,13 +108,15 @@ impl Probe {
         failure: Option<&Failure>,
         event: Event,
         event_at: Option<Duration>,
+        host_lost_at: Option<Duration>,
     ) -> Result<(), String> {
         let took = period.end - period.start;
         let has_met_fault = event.is_fault()
             && event_at.is_some_and(|at| period.start <= at + UNNOTICED_MAX && at <= period.end);
         let is_excused = has_met_fault && !self.is_repeatable();
 
-        let bound = self.bound();
+        let lease_ends = host_lost_at.filter(|_| self == Self::Entity).map(|at| at + ENTITY_LEASE);
+        let bound = self.bound() + lease_ends.map_or(Duration::ZERO, |end| end.saturating_sub(period.start));
         let problem = match failure {
             Some(Failure::Unknown(_)) if is_excused => return Ok(()),
             // The client verifies that a conflict has a cause.
@@ -126,7 +139,7 @@ mod tests {
         let unknown = Failure::Unknown(String::new());
         let passes = |probe: Probe, period_ms: Range<u64>, failure, event| {
             let period = Duration::from_millis(period_ms.start)..Duration::from_millis(period_ms.end);
-            probe.judge(&period, failure, event, Some(Duration::from_secs(1))).is_ok()
+            probe.judge(&period, failure, event, Some(Duration::from_secs(1)), None).is_ok()
         };
 
         assert!(passes(Probe::Increment, 990..3_000, Some(&unknown), Event::Kill));

@@ -42,6 +42,8 @@ pub(super) struct Traffic<'a> {
     targets: Vec<Target<'a>>,
     rng: RefCell<Rng>,
     counts: RefCell<LatencyCounts>,
+    /// When a node was last lost or cut off, with the leases that it held.
+    host_lost_at: Cell<Option<Duration>>,
 }
 
 /// The time around one event.
@@ -83,7 +85,14 @@ impl<'a> Traffic<'a> {
         targets.extend(others.map(|(_, target)| target));
 
         let counts = LatencyCounts::new(targets.iter().flat_map(|target| target.probes()));
-        Self { site, gap, targets, rng: RefCell::new(rng), counts: RefCell::new(counts) }
+        Self {
+            site,
+            gap,
+            targets,
+            rng: RefCell::new(rng),
+            counts: RefCell::new(counts),
+            host_lost_at: Cell::new(None),
+        }
     }
 
     pub(super) fn counts(&self) -> LatencyCounts {
@@ -136,6 +145,9 @@ impl<'a> Traffic<'a> {
             }
             control.note(&format!("the event {:?} begins", window.event));
             window.event_at.set(Some(control.elapsed()));
+            if window.event.may_lose_host() {
+                self.host_lost_at.set(Some(control.elapsed()));
+            }
 
             Box::pin(event).await?;
             if !aftermath.is_zero() {
@@ -188,7 +200,7 @@ impl<'a> Traffic<'a> {
             Target::Keys(workload, probes) => Box::pin(call.use_key(workload, probes, rng)).await,
             Target::Table => call.judge(Probe::Table, Box::pin(self.site.use_resting_item(entry))).await,
             Target::Entity => {
-                call.judge(Probe::Entity, Box::pin(self.site.call_entity(entry, &mut rng))).await
+                call.judge(Probe::Entity, Box::pin(self.site.call_entity_patiently(entry, &mut rng))).await
             }
             Target::Bank => {
                 let Some(bank) = self.site.bank() else { return Ok(()) };
@@ -215,12 +227,24 @@ impl<'a> Target<'a> {
 
     fn probes(self) -> Vec<Probe> {
         match self {
-            Self::Keys(_, [Probe::Read, write]) => vec![Probe::Read, Probe::AbsentRead, write],
-            Self::Keys(_, probes) => probes.to_vec(),
+            Self::Keys(workload, [read, write]) => {
+                let absent = (read == Probe::Read).then_some(Probe::AbsentRead);
+                [Some(read), Some(write), absent, query_of(workload.as_ref())].into_iter().flatten().collect()
+            }
             Self::Table => vec![Probe::Table],
             Self::Entity => vec![Probe::Entity],
             Self::Bank => vec![Probe::Transaction],
         }
+    }
+}
+
+/// Returns the kind of a workload's index queries, if it has any. A search also waits for its indexer.
+fn query_of(workload: &dyn Workload) -> Option<Probe> {
+    match workload.profile().data {
+        _ if !workload.profile().has_queries => None,
+        DataKind::Search => None,
+        DataKind::Consistent | DataKind::S3 => Some(Probe::ConsistentQuery),
+        _ => Some(Probe::Query),
     }
 }
 
@@ -251,6 +275,9 @@ impl Call<'_> {
         // Two keys stay untouched, so that these writes do not mask a loss.
         let key = small(&mut rng, KEYS - 2);
 
+        if let Some(query) = query_of(workload.as_ref()).filter(|_| rng.chance(0.15)) {
+            return self.judge(query, client.list(Some(small(&mut rng, 2)))).await;
+        }
         match rng.below(6) {
             0 if is_ordinary => {
                 let absent = KEYS + small(&mut rng, ABSENT_KEYS);
@@ -277,7 +304,9 @@ impl Call<'_> {
         let period = began..control.elapsed();
 
         let event_at = self.window.event_at.get();
-        let Err(problem) = probe.judge(&period, response.as_ref().err(), event, event_at) else {
+        let Err(problem) =
+            probe.judge(&period, response.as_ref().err(), event, event_at, self.traffic.host_lost_at.get())
+        else {
             return Ok(response);
         };
         let since_ms = event_at.map_or(0, |at| began.saturating_sub(at).as_millis());

@@ -52,6 +52,7 @@ struct JournalClient<'a> {
     key: &'static str,
     /// The node that gets the requests; `None` for a random one each time.
     entry: Option<u32>,
+    patience: Duration,
 }
 
 impl Site {
@@ -59,6 +60,29 @@ impl Site {
     pub(in crate::sim::combined) async fn call_entity(&self, entry: u32, rng: &mut Rng) -> Checked {
         let client = JournalClient { entry: Some(entry), ..self.journal(KEYS[rng.index(KEYS.len())]) };
         client.append(Append::default(), false, 1).await
+    }
+
+    /// As [`Site::call_entity`], and waits for longer than a lease.
+    pub(in crate::sim::combined) async fn call_entity_patiently(&self, entry: u32, rng: &mut Rng) -> Checked {
+        let journal = self.journal(KEYS[rng.index(KEYS.len())]);
+        let client = JournalClient { entry: Some(entry), patience: 4 * PATIENCE, ..journal };
+        client.append(Append::default(), false, 1).await
+    }
+
+    /// Performs a `procedure` that calls the entities itself, and checks them afterwards.
+    pub(in crate::sim::combined) async fn with_resting_entities(
+        &self,
+        procedure: impl Future<Output = CheckResult>,
+    ) -> CheckResult {
+        if !self.run.scenario.has(DataKind::Entities) {
+            return procedure.await;
+        }
+
+        // The first use of entities changes the cluster state, and so is no ordinary request.
+        let began = self.run.control.elapsed();
+        self.on_each_journal(async |client| client.append(Append::default(), false, 1).await).await?;
+        procedure.await?;
+        self.check_entities(began, Rally::new(self)).await
     }
 
     /// Performs `procedure` while clients use the entities, and checks them afterwards.
@@ -87,7 +111,10 @@ impl Site {
             Ok(())
         });
         try_join(async { procedure.await.map(|()| is_over.set(true)) }, try_join_all(clients)).await?;
+        self.check_entities(began, rally).await
+    }
 
+    async fn check_entities(&self, began: Duration, rally: Rally) -> CheckResult {
         // Timers and sends must finish without the help of a call. A write then supersedes those with unknown outcomes.
         let had_wrong_clock =
             self.run.was_disturbed(Disturbance::WrongClock, began..=self.run.control.elapsed());
@@ -130,7 +157,7 @@ impl Site {
     }
 
     fn journal(&self, key: &'static str) -> JournalClient<'_> {
-        JournalClient { site: self, key, entry: None }
+        JournalClient { site: self, key, entry: None, patience: PATIENCE }
     }
 
     async fn delete_entities(&self) -> CheckResult {
@@ -248,7 +275,7 @@ impl JournalClient<'_> {
         };
 
         let request = request(node.cluster.entities()).into_future();
-        let response = within(&run.control, PATIENCE, node.call(async { Ok(request.await?) })).await;
+        let response = within(&run.control, self.patience, node.call(async { Ok(request.await?) })).await;
         let response = response.unwrap_or_else(|| Err(Failure::Unknown("the client has given up".into())));
 
         let report = format!(
