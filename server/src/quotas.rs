@@ -1,6 +1,6 @@
 //! Quota enforcement: refuses writes to full buckets, and requests beyond a user's rate limit.
 //!
-//! Usage is polled every few seconds for targets with recent writes, and every minute for the others. So a quota can be
+//! Usage is polled every few seconds for targets with recent writes or a new quota, and every minute for the others. So a quota can be
 //! exceeded by the writes between two polls. Deletes, and writes that only shrink a value, are always allowed.
 //!
 //! In a cluster of more than [`OWN_POLLS_MEMBERS_MAX`] members, one node polls for all, and the others fetch its results.
@@ -15,7 +15,7 @@ use crate::{
 };
 use parking_lot::Mutex;
 use rondel_access::{Access, Limited, On, Principal, Quota, QuotaUsage, Quotas as All, Target};
-use rondel_core::{env::Env, request::Total};
+use rondel_core::{env::Env, node::Properties, request::Total};
 use rondel_kv::Bucket;
 use std::{
     collections::BTreeMap,
@@ -100,6 +100,8 @@ impl Quotas {
         let context = (Arc::downgrade(&self.0), self.0.env.clone(), usage);
         self.0.env.worker(WORKER).spawn(context, |(watched, env, usage)| async move {
             let (mut ask_all_at, mut took_before) = (env.now(), Duration::ZERO);
+            let mut changes =
+                watched.upgrade().and_then(|quotas| quotas.access.as_ref().map(Access::changes));
             while let Some(quotas) = watched.upgrade().map(Self) {
                 let began = env.now();
                 let is_for_all = began >= ask_all_at;
@@ -113,7 +115,7 @@ impl Quotas {
                 }
                 if is_idle {
                     // The task ends when the last listener drops its reference.
-                    let _ = env.timeout_at(ask_all_at, quotas.0.is_written_to.notified()).await;
+                    let _ = env.timeout_at(ask_all_at, quotas.until_needed(changes.as_mut())).await;
                     continue;
                 }
                 drop(quotas);
@@ -123,6 +125,16 @@ impl Quotas {
                 env.sleep(ASK_EVERY.max(usual * SHARE_OF_TIME)).await;
             }
         });
+    }
+
+    /// Waits for a write that needs a poll, or for a change that may have added a quota.
+    async fn until_needed(&self, changes: Option<&mut Properties>) {
+        let changed = async { changes?.changed().await.then_some(()) };
+        tokio::select! {
+            biased;
+            () = self.0.is_written_to.notified() => {}
+            Some(()) = changed => {}
+        }
     }
 
     /// Updates the usage of these targets, and returns whether all of it was available.
@@ -177,13 +189,15 @@ impl Quotas {
         Some(shared.known)
     }
 
-    /// Returns the targets to poll: those with recent writes, or all. Forgets targets that no longer have a quota.
+    /// Returns the targets to poll: those with recent writes or unknown usage, or all. Forgets targets that no longer have a quota.
     fn due(&self, all: &All, now: Instant, is_for_all: bool) -> Vec<Limited> {
         let limited = all.iter().filter(|(_, quota)| limits_storage(quota)).map(|(of, _)| of);
         let mut kept = self.0.kept.lock();
         let known = std::mem::take(&mut *kept);
         *kept = limited.map(|it| (it.clone(), known.get(it).copied().unwrap_or_default())).collect();
-        let due = kept.iter().filter(|(_, kept)| is_for_all || kept.was_written_lately(now));
+        let due = kept
+            .iter()
+            .filter(|(_, kept)| is_for_all || kept.total.is_none() || kept.was_written_lately(now));
         due.map(|(target, _)| target.clone()).collect()
     }
 

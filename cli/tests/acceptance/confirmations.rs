@@ -32,7 +32,7 @@ fn a_change_names_the_member_that_is_down_and_a_wait_for_it_times_out() {
     fails("security alter-user alice password=another-secret");
     warns("security grant riak_kv.get on any to alice");
     fails("security revoke riak_kv.get on any from alice");
-    warns("security revoke riak_kv.get on any from alice --if-exists");
+    fails("security revoke riak_kv.get on any from alice --if-exists");
     fails("security del-user alice");
     assert!(!admin("security users").ok().contains("alice"));
 
@@ -53,7 +53,7 @@ fn a_change_names_the_member_that_is_down_and_a_wait_for_it_times_out() {
 }
 
 #[test]
-fn a_node_without_a_majority_does_not_deny_that_a_quota_exists() {
+fn a_node_without_a_majority_does_not_deny_that_something_exists() {
     let dev = Dev::start(3);
     let address = dev.address("node1", "admin");
     let remove = || rondel(["quota", "remove", "--bucket", "b", "--admin", &address]);
@@ -61,7 +61,9 @@ fn a_node_without_a_majority_does_not_deny_that_a_quota_exists() {
 
     dev.steer("kill", "node2").ok();
     dev.steer("kill", "node3").ok();
-    remove().fails(5, &[]);
+    remove().fails(5, &["majority"]);
+    rondel(["bucket-type", "update", "t", "r=1", "--admin", &address]).fails(5, &["majority"]);
+    rondel(["security", "del-user", "eve", "--admin", &address]).fails(5, &["majority"]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use crate::{
     alerts::Prometheus,
     data_dir::{corrupt_beyond_repair, flip_in, logs},
-    harness::{Dev, Ended, eventually, finds, json, rondel},
+    harness::{Dev, Ended, finds, json, rondel},
 };
 use serde_json::Value;
 use std::{
@@ -194,8 +194,7 @@ fn a_full_merge_waits_for_the_deletes_that_a_node_has_missed_or_fails() {
 
     dev.steer("kill", "node1").ok();
     dev.steer("kill", "node2").ok();
-    let cut_off = eventually("a failed merge", || Some(merge()).filter(|it| it.err.contains("may remain")));
-    cut_off.fails(5, &["deleted values may remain on node3"]);
+    merge().fails(5, &["deleted values may remain on node3"]);
 }
 
 fn has_text(path: &Path, text: &str) -> bool {

@@ -6,10 +6,11 @@ use crate::{
     failure::{Kind, failure_of},
     rt,
 };
-use rondel_admin::api::status::{DOWN, Status};
+use rondel_admin::api::status::Status;
 use std::time::Duration;
 
-const PATH: &str = "/v1/status";
+/// The node asks all members. Its failure detector would need seconds to notice that it is cut off.
+const PATH: &str = "/v1/status?of=all";
 const POLL_EVERY: Duration = Duration::from_millis(250);
 
 /// Why a node may lack deletes.
@@ -23,7 +24,7 @@ enum Lag {
 
 impl Lag {
     fn of(status: &Status) -> Option<Self> {
-        let down = status.members.iter().filter(|member| member.state == DOWN).count();
+        let down = status.members.len().saturating_sub(1 + status.others.len());
         let is_cut_off = down > 0 && 2 * down >= status.members.len();
         let is_behind = status.members.iter().any(|member| member.id == status.node.id && member.behind);
 

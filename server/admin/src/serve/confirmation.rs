@@ -3,7 +3,7 @@
 //! A member that is up without the change makes the request fail. So does one that is down, unless the change only permits
 //! or creates something, or is a remedy for an outage.
 
-use super::{cluster::ErrorResponse, node::NodeAdmin};
+use super::{cluster::ErrorResponse, node::NodeAdmin, quotas::unable};
 use crate::client::WARNING_HEADER;
 use axum::{
     Extension, Json,
@@ -20,7 +20,7 @@ use rondel_server::confirmation::{
 };
 use serde::Deserialize;
 use serde_json::json;
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 /// The routes that change what each member enforces from its own copy of the cluster state. A handler can replace its
 /// route's [`IfDown`] for one request, with a [`Confirmation`].
@@ -93,11 +93,17 @@ struct RouteWarnings {
 pub(super) async fn confirm(State(node): State<Arc<NodeAdmin>>, request: Request, next: Next) -> Response {
     let route = CONFIRMED_ROUTES.iter().find(|(path, _)| *path == request.uri().path());
     let route = route.filter(|_| !request.method().is_safe());
+    let Some((cluster, &(_, if_down))) = node.cluster().zip(route) else { return next.run(request).await };
+
     let mut response = next.run(request).await;
-    let Some((cluster, &(_, if_down))) = node.cluster().zip(route).filter(|_| response.status().is_success())
-    else {
+    // An outdated state lacks what the others have created since.
+    if response.status() == StatusCode::NOT_FOUND && !cluster.refresh_state(Duration::ZERO).await {
+        return unable("this node reaches no majority of the voters, and can't tell whether that exists")
+            .into_response();
+    }
+    if !response.status().is_success() {
         return response;
-    };
+    }
 
     let Confirmation { if_down, caveats } =
         response.extensions_mut().remove().unwrap_or(Confirmation { if_down, caveats: Vec::new() });

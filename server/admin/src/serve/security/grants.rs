@@ -33,7 +33,8 @@ pub(super) async fn grant(State(node): State<Node>, wanted: JsonBody<Grant>) -> 
         let mut outcome = revoke(access, &permissions, &on, &wanted.whose).await?;
         outcome.warnings.extend(ownership_warning(&node, &on, &wanted.whose).await);
         outcome.warnings.extend(Inventory::take(&node.node).await.pause_warnings(&node.node));
-        return Ok(Confirmation::new(outcome.unchanged.is_none()).of(outcome));
+        // Even if nothing has changed: this may repeat a revocation that a member still lacks.
+        return Ok(Confirmation::new(true).of(outcome));
     }
     let warnings = check_effect(&permissions, &on, type_exists)?;
     access.grant(&permissions, &on, &wanted.whose).await?;

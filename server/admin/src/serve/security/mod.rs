@@ -266,7 +266,8 @@ async fn source(State(node): State<Node>, wanted: JsonBody<Source>) -> Confirmed
     access.set_source(&wanted.whose, network, proof).await?;
     if warnings.len() == wanted.whose.len() {
         let outcome = Outcome { unchanged: Some(warnings.join("; ")), warnings: Vec::new() };
-        return Ok(Confirmation::new(false).of(outcome));
+        // This may repeat a removal that a member still lacks.
+        return Ok(Confirmation::new(true).of(outcome));
     }
     warnings.extend(before.warnings(access));
     Ok(Confirmation::new(true).of(Outcome { unchanged: None, warnings }))

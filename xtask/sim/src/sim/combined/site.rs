@@ -361,6 +361,16 @@ impl Site {
         self.node(self.cluster.nodes()[0]).await
     }
 
+    /// As [`Site::first_node`], while a concurrent command may remove any one node.
+    pub(super) async fn first_serving(&self) -> CheckResult<Arc<Node>> {
+        eventually(&self.run.control, async || {
+            let mut serving =
+                self.cluster.nodes().into_iter().filter(|number| self.cluster.is_serving(*number));
+            serving.find_map(|number| self.running(number)).ok_or_else(|| "no node serves".to_owned())
+        })
+        .await
+    }
+
     /// Returns a node's ports for requests and for bulk transfers.
     pub(super) fn ports(&self, node: u32) -> [u16; 2] {
         self.run.overrides.lock().get(&node).copied().unwrap_or_default().ports()

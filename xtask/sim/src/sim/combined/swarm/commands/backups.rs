@@ -199,7 +199,7 @@ impl<'a> Operator<'a> {
         };
         let mut saved = Box::pin(eventually(self.control, attempt)).await?;
 
-        let node = self.site.first_node().await?;
+        let node = self.site.first_serving().await?;
         let clients = self.site.clients(&node, self.plan.contract());
         for client in clients.filter(|client| DataKind::SAVED.contains(&client.workload.profile().data)) {
             for key in 0..KEYS {

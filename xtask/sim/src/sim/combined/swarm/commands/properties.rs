@@ -70,7 +70,7 @@ pub(crate) async fn change(operator: &Operator<'_>, step: &Step, values: &[&str]
 
 /// Returns the properties of each workload's bucket.
 pub(crate) async fn of_workloads(site: &Site) -> CheckResult<BTreeMap<&'static str, Map<String, Value>>> {
-    let node = site.first_node().await?;
+    let node = site.first_serving().await?;
     let profiles = site.run.workloads.iter().map(|workload| workload.profile());
     let props = profiles.filter(|it| DataKind::OBJECTS_AND_CRDTS.contains(&it.data)).map(|profile| {
         let props = node.kv.buckets().props(&bucket_of(profile)?).map_err(failed("reading properties"))?;
