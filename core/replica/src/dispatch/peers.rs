@@ -95,6 +95,11 @@ impl PeerStatus {
         self.is_unheard() || self.came_back.is_some_and(|back| now < back + HINTS_GOSSIPED_WITHIN)
     }
 
+    /// Whether this node has known the peer so briefly that it may have only outdated gossip of it.
+    pub(crate) fn has_untried_gossip(&self, now: Instant) -> bool {
+        self.heard.is_none() || self.up_since.is_some_and(|since| now < since + HINTS_GOSSIPED_WITHIN)
+    }
+
     /// Whether this peer may hold hints for `owner`. The owner itself can't report them while it still sees this peer
     /// as down.
     pub(crate) fn may_keep_for(&self, owner: NodeId, now: Instant) -> bool {

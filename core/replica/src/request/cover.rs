@@ -68,7 +68,7 @@ impl SilentMember {
         let now = shared.env.now();
         let peers = shared.peers();
         let may_keep_for = |owner: &NodeId| {
-            peers.get(&node).is_none_or(|peer| peer.is_newly_up(now) || peer.may_keep_for(*owner, now))
+            peers.get(&node).is_none_or(|peer| peer.has_untried_gossip(now) || peer.may_keep_for(*owner, now))
         };
         Self { node, hinted: topology.members.keys().copied().filter(may_keep_for).collect() }
     }

@@ -58,7 +58,7 @@ fn lacking(shared: &Shared, topology: &Topology) -> Lacking {
         owners.entry(owner).or_default().extend(kept.iter());
     }
     let missed = &shared.handoff.missed_writes;
-    owners.entry(shared.me).or_default().extend(missed.uncompared().iter().chain(missed.unreached().iter()));
+    owners.entry(shared.me).or_default().extend(missed.incomplete(shared.env.now()).iter());
     let gaps = shared.durable.gaps();
     let mut forgotten: Vec<Arcs> = gaps.iter().map(|gap| Arcs::between(gap.first, gap.last)).collect();
     if missed.has_started_anew_within(UNKNOWN_AFTER_START, shared.env.now()) {

@@ -139,13 +139,13 @@ async fn after_return(shared: &Shared, target: Target) -> Option<Dialled> {
     remote.returned.notified().await;
 
     // Two nodes often dial each other at the same time, and then need no second attempt.
-    let slowdown = shared.env.lag().slowdown();
-    shared.env.sleep_until(began + SECOND_ATTEMPT / 2 * slowdown).await;
-    shared.detours.spend(1, Priority::High, shared.env.now(), slowdown).then_some(())?;
+    shared.env.sleep_until(began + SECOND_ATTEMPT / 2).await;
 
-    let dialled = from_listener(shared, target).await.ok()?;
-    shared.detours.refund(1);
-    Some(dialled)
+    // The outage has used up the budget for detours. A node without CPU time sees false returns, and must not add handshakes.
+    if shared.env.lag().slowdown() > 1 {
+        return None;
+    }
+    from_listener(shared, target).await.ok()
 }
 
 /// Returns the first detour that connects. It never completes if none does. `paid` counts the attempts.

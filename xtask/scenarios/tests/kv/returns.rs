@@ -2,7 +2,7 @@
 
 use crate::kv::harness::{Nodes, bucket, with_nodes};
 use futures_util::future::join_all;
-use rondel_kv::{Client, Content, GetOptions, Need, PutOptions};
+use rondel_kv::{Client, Content, GetOptions, Need, PutOptions, QueryOptions};
 use std::time::Duration;
 
 const KEYS: u32 = 40;
@@ -147,6 +147,50 @@ fn reads_do_not_wait_for_a_connection_to_a_node_that_has_resumed() {
             nodes.come_to_rest().await;
         }
     });
+}
+
+async fn count_keys(client: &Client) -> usize {
+    client.keys_from(&bucket(), b"", QueryOptions::default()).await.unwrap().matches.len()
+}
+
+#[test]
+fn a_query_does_not_rely_on_an_owner_that_has_just_resumed() {
+    with_nodes(7, 3, async |nodes| {
+        let control = nodes.control();
+        let client = nodes.client(0).await;
+        let strict = PutOptions { strict: true, ..PutOptions::default() };
+
+        nodes.pause(1);
+        control.sleep(DETECTED).await;
+        for key in 0..KEYS {
+            write(&client, &format!("missed-{key}"), strict.clone()).await;
+        }
+
+        nodes.resume(1);
+        for _ in 0..300 {
+            assert_eq!(count_keys(&client).await, KEYS as usize);
+            control.sleep(Duration::from_millis(2)).await;
+        }
+    });
+}
+
+#[test]
+fn a_query_does_not_wait_until_a_dead_member_is_marked_down() {
+    for members in [3, 5] {
+        with_nodes(8, members, async |nodes| {
+            let client = nodes.client(0).await;
+            for key in 0..KEYS {
+                write(&client, &format!("key-{key}"), PutOptions::default()).await;
+            }
+            nodes.control().sleep(DETECTED).await;
+
+            nodes.kill(1);
+            let began = nodes.control().elapsed();
+            assert_eq!(count_keys(&client).await, KEYS as usize);
+            let took = nodes.control().elapsed() - began;
+            assert!(took <= REQUEST_MAX, "{took:?} of simulated time with {members} members");
+        });
+    }
 }
 
 /// Node 0 acknowledges writes alone, with hints for both others. The hints of the dead node are for node 1 only.

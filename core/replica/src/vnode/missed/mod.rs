@@ -167,11 +167,6 @@ impl MissedWrites {
         self.known.lock().comparisons.after_peer_restart.add(owned);
     }
 
-    /// Returns the ranges in which this node may lack writes that restarted members had in flight.
-    pub(crate) fn unreached(&self) -> Arcs {
-        self.known.lock().comparisons.after_peer_restart.ranges
-    }
-
     /// Returns whether the node restarted within `within`, losing the state of its writes in flight.
     pub(crate) fn has_started_anew_within(&self, within: Duration, now: Instant) -> bool {
         !self.is_first_run && now.saturating_duration_since(self.started) < within

@@ -70,13 +70,13 @@ fn a_peer_restart_affects_listings_until_the_next_comparison() {
     assert!(missed.to_compare().is_none());
     missed.has_ended(arcs(3));
     assert!(missed.lacks(arcs(3), now).is_none() && missed.uncompared().is_empty());
-    assert!(missed.unreached().overlaps(arcs(3)) && !missed.unreached().overlaps(arcs(5)));
+    assert!(unreached(&missed).overlaps(arcs(3)) && !unreached(&missed).overlaps(arcs(5)));
     let before = missed.to_compare().unwrap();
     missed.has_ended(arcs(5));
     missed.compared(before, Arcs::NONE);
-    assert!(missed.unreached().overlaps(arcs(3)), "another one has ended since");
+    assert!(unreached(&missed).overlaps(arcs(3)), "another one has ended since");
     missed.compared(missed.to_compare().unwrap(), arcs(5));
-    assert!(!missed.unreached().overlaps(arcs(3)) && missed.unreached().overlaps(arcs(5)));
+    assert!(!unreached(&missed).overlaps(arcs(3)) && unreached(&missed).overlaps(arcs(5)));
     missed.compared(missed.to_compare().unwrap(), Arcs::NONE);
     assert!(missed.to_compare().is_none());
 }
@@ -174,4 +174,8 @@ fn a_stalled_node_is_possibly_stale_before_its_next_tick() {
     assert!(missed.lacks(arcs(0), later).unwrap().is_unsure);
     missed.tick(later);
     assert!(missed.lacks(arcs(0), later).unwrap().is_unsure, "until it has asked");
+}
+
+fn unreached(missed: &MissedWrites) -> Arcs {
+    missed.known.lock().comparisons.after_peer_restart.ranges
 }

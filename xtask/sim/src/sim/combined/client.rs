@@ -280,7 +280,7 @@ impl Client<'_> {
         Ok(())
     }
 
-    fn new_put(&self, key: Key, read: Option<Reading>) -> Update {
+    pub(super) fn new_put(&self, key: Key, read: Option<Reading>) -> Update {
         let version = Some(self.site.run.next_version());
         Update { key, version, read, is_conditional: false, request_id: None }
     }
@@ -291,7 +291,7 @@ impl Client<'_> {
         }
     }
 
-    async fn write(&self, mut update: Update) -> Checked {
+    pub(super) async fn write(&self, mut update: Update) -> Checked {
         let Update { key, version, is_conditional, .. } = update;
         self.until_writable(key).await;
 

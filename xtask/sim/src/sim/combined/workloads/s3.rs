@@ -280,6 +280,10 @@ pub(in crate::sim::combined) fn looks_like(held: &Versions, multipart: &Versions
     held != multipart && layouts.is_some_and(|((size, _), other)| other == (size, true))
 }
 
+pub(in crate::sim::combined) fn is_multipart(version: Version) -> bool {
+    layout(version).1
+}
+
 fn layout(version: Version) -> (usize, bool) {
     LAYOUTS[version as usize % LAYOUTS.len()]
 }

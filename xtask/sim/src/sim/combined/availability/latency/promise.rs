@@ -6,6 +6,8 @@ use std::{ops::Range, time::Duration};
 /// Dynamo's service level [Dynamo §2.2].
 const ORDINARY_BOUND: Duration = Duration::from_millis(300);
 const CONSENSUS_BOUND: Duration = Duration::from_secs(1);
+/// A query needs two owners with all writes, so it waits for the hints that they lack.
+const HANDOFF_BOUND: Duration = Duration::from_secs(5);
 /// No other node may run an entity until the lease of its host has ended.
 const ENTITY_LEASE: Duration = Duration::from_secs(10);
 /// For this long after a fault, a node may still send a write to the failed one. Nobody can then learn its outcome.
@@ -50,6 +52,8 @@ pub(super) enum Probe {
     ConsistentWrite,
     S3Read,
     S3Write,
+    /// All requests of an upload in parts. Its completion queries the index of parts.
+    Multipart,
     /// A write and a read of an item of a DynamoDB table.
     Table,
     Entity,
@@ -81,6 +85,12 @@ impl Event {
         matches!(self, Kill | KillAfterReturn | Pause | Isolate | Cut | HangDisk)
     }
 
+    /// Whether the owners that can answer may lack writes that are still hints.
+    fn may_leave_hints(self) -> bool {
+        use Event::*;
+        matches!(self, Cut | Heal | Resume | Ready | KillAfterReturn)
+    }
+
     /// Whether clients may lose a node that hosts entities.
     pub(super) fn may_lose_host(self) -> bool {
         self.is_fault() && self != Self::HangDisk
@@ -88,9 +98,13 @@ impl Event {
 }
 
 impl Probe {
-    fn bound(self) -> Duration {
+    fn bound(self, event: Event) -> Duration {
+        use Probe::*;
         match self {
-            Self::Read | Self::AbsentRead | Self::Write | Self::Increment | Self::Query => ORDINARY_BOUND,
+            Query | Multipart if event.may_leave_hints() => HANDOFF_BOUND,
+            // The node that is back may have acknowledged writes alone, so the owners must first hear from it.
+            Read | AbsentRead if matches!(event, Event::Heal | Event::Resume) => CONSENSUS_BOUND,
+            Read | AbsentRead | Write | Increment | Query => ORDINARY_BOUND,
             _ => CONSENSUS_BOUND,
         }
     }
@@ -116,7 +130,8 @@ impl Probe {
         let is_excused = has_met_fault && !self.is_repeatable();
 
         let lease_ends = host_lost_at.filter(|_| self == Self::Entity).map(|at| at + ENTITY_LEASE);
-        let bound = self.bound() + lease_ends.map_or(Duration::ZERO, |end| end.saturating_sub(period.start));
+        let bound =
+            self.bound(event) + lease_ends.map_or(Duration::ZERO, |end| end.saturating_sub(period.start));
         let problem = match failure {
             Some(Failure::Unknown(_)) if is_excused => return Ok(()),
             // The client verifies that a conflict has a cause.

@@ -10,7 +10,7 @@ use crate::sim::{
         node::Node,
         site::{CheckResult, Site},
         swarm::DataKind,
-        workloads::{Failure, KEYS, Quorum, Workload},
+        workloads::{Failure, KEYS, Quorum, Update, Workload, s3},
     },
     plan::small,
 };
@@ -285,12 +285,19 @@ impl Call<'_> {
             }
             0 | 1 => Ok(self.judge(read, client.read(small(&mut rng, KEYS))).await?.map(drop)),
             // No read has shown the entry node which owner is silent.
-            2 | 3 if workload.profile().has_blind_puts => self.judge(write, client.put(key, None)).await,
+            2 | 3 if workload.profile().has_blind_puts => {
+                self.write(&client, write, client.new_put(key, None)).await
+            }
             _ => match self.judge(read, client.read(key)).await? {
-                Ok(found) => self.judge(write, client.put(key, Some(found))).await,
+                Ok(found) => self.write(&client, write, client.new_put(key, Some(found))).await,
                 Err(failure) => Ok(Err(failure)),
             },
         }
+    }
+
+    async fn write(&self, client: &Client<'_>, probe: Probe, update: Update) -> Checked {
+        let is_multipart = probe == Probe::S3Write && update.version.is_some_and(s3::is_multipart);
+        self.judge(if is_multipart { Probe::Multipart } else { probe }, client.write(update)).await
     }
 
     /// Sends a request, and fails unless its response keeps the promise.
