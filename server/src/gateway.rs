@@ -114,10 +114,11 @@ impl Gateway {
         B: Body<Data = Bytes, Error = io::Error> + Send + 'static,
     {
         let env = self.node.cluster.env();
+        let cluster = self.node.cluster.clone();
+        let impairment = crate::impairment::ImpairmentCache::default();
         let connections = Arc::new(Connections {
             env: env.clone(),
-            cluster: self.node.cluster.clone(),
-            impairment: Arc::default(),
+            is_impaired: Box::new(move |_| impairment.get(&cluster, cluster.env().now()).is_some()),
             guard: self.node.guard.clone(),
             limits: HttpLimits { header_bytes_max: 64 << 10, header_lines_max: 256, ..HttpLimits::default() },
             has_title_case: false,

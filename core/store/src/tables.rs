@@ -599,8 +599,8 @@ impl Transaction {
     /// Commits the changes, durably unless this is a partial commit. Blocks.
     pub(super) fn commit(self) -> Result<(), StoreError> {
         self.flaw.noted(guarded(|| match self.is_part {
-            false => self.live_values.lock().keep(&self.redb),
-            true => self.live_values.lock().keep_of_part(&self.redb),
+            false => LiveValues::keep(&self.live_values, &self.redb),
+            true => LiveValues::keep_of_part(&self.live_values, &self.redb),
         }))?;
         self.flaw.noted(guarded(|| self.sums.lock().keep(&self.redb)))?;
         if self.layout == Layout::Runs && self.counts_totals() {

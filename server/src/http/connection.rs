@@ -9,7 +9,7 @@ use super::{
 use crate::{
     connection_limit::{SEE_OFF_MAX, observed, see_off},
     guard::Guard,
-    impairment::{CONNECTION_AGE_MAX, ImpairmentCache},
+    impairment::CONNECTION_AGE_MAX,
     shutdown::{Phase, Shutdown},
     timeouts::TimeoutStream,
 };
@@ -27,7 +27,6 @@ use hyper_util::rt::TokioIo;
 use metrics::Counter;
 use parking_lot::Mutex;
 use rondel_core::{
-    Cluster,
     env::{BoxFuture, Env, Stream},
     request::{ClientConnection, RequestOrigin},
 };
@@ -43,11 +42,13 @@ use std::{
 /// A connection's buffers are this much larger than the longest header. A paused transfer holds one of them.
 const BUFFER_SLACK_BYTES: usize = 64 << 10;
 
+/// Returns whether the node is impaired, given the headers of a response.
+pub(crate) type ImpairmentCheck = Box<dyn Fn(&HeaderMap) -> bool + Send + Sync>;
+
 /// The settings that the connections of one listener share.
 pub(crate) struct Connections {
     pub(crate) env: Env,
-    pub(crate) cluster: Cluster,
-    pub(crate) impairment: Arc<ImpairmentCache>,
+    pub(crate) is_impaired: ImpairmentCheck,
     pub(crate) guard: Guard,
     pub(crate) limits: HttpLimits,
     /// Whether header names are sent in title case, as Riak sends them, or in lower case.
@@ -113,17 +114,15 @@ impl Connections {
         let met = &met;
         let cancellation = &met.cancellation;
         let opened_at = env.now();
-        let is_last = &|now: Instant| {
-            let is_old = now >= opened_at + CONNECTION_AGE_MAX;
-            shutdown.has_begun() || (is_old && self.impairment.get(&self.cluster, now).is_some())
+        let is_last = &|headers: &HeaderMap| {
+            shutdown.has_begun() || (self.is_impaired)(headers) && env.now() >= opened_at + CONNECTION_AGE_MAX
         };
         let service = service_fn(move |request: Request<Incoming>| {
-            let began = env.now();
             let may_write = !request.method().is_safe();
             cancellation.allow(false);
             cancellation.watch(may_write);
             let origin = match may_write {
-                true => attempt::identify(RequestOrigin::new(&client, began), request.headers()),
+                true => attempt::identify(RequestOrigin::new(&client, env.now()), request.headers()),
                 false => RequestOrigin::default(),
             };
 
@@ -136,7 +135,7 @@ impl Connections {
                 offload.switch(is_bulk || is_upload).await;
                 let mut response = origin.scope(response).await;
                 cancellation.watch(false);
-                if is_last(began) {
+                if is_last(response.headers()) {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
 

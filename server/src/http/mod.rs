@@ -142,7 +142,7 @@ pub struct Http {
     metrics: HttpMetrics,
     budget: Arc<Budget>,
     reads: ReadWindows,
-    impairment: Arc<ImpairmentCache>,
+    impairment: ImpairmentCache,
     stats: Arc<stats::Stats>,
     /// Ends long polls and fails `/ping` at shutdown. [`Http::serve`] sets it.
     stop: watch::Receiver<bool>,
@@ -174,7 +174,7 @@ impl Http {
             stats: stats::Stats::new(&env, source),
             server: Server::new(node),
             reads: ReadWindows::new(&env),
-            impairment: Arc::default(),
+            impairment: ImpairmentCache::default(),
             stop: watch::channel(false).1,
             env,
             limits,
@@ -215,8 +215,7 @@ impl Http {
         };
         let connections = Arc::new(connection::Connections {
             env: self.env.clone(),
-            cluster: self.cluster.clone(),
-            impairment: self.impairment.clone(),
+            is_impaired: Box::new(|headers| headers.contains_key(route::IMPAIRED_HEADER)),
             guard: self.guard.clone(),
             limits: self.limits,
             has_title_case: true,

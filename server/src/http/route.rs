@@ -31,6 +31,10 @@ use rondel_proto::riak::{
 };
 use std::{borrow::Cow, pin::pin};
 
+/// Says why another node would serve the client better.
+pub(super) const IMPAIRED_HEADER: hyper::header::HeaderName =
+    hyper::header::HeaderName::from_static("x-rondel-impaired");
+
 /// Under this prefix a path has `~` in place of `%`, so a reverse proxy finds nothing to decode or normalize.
 const ESCAPED_PREFIX: &str = "/escaped/";
 
@@ -80,7 +84,7 @@ pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Reque
         super::error_code::insert_causes(response.headers_mut(), &http.cluster);
     }
     if let Some(impairment) = http.impairment.get(&http.cluster, began) {
-        response.headers_mut().insert("x-rondel-impaired", HeaderValue::from_static(impairment));
+        response.headers_mut().insert(IMPAIRED_HEADER, HeaderValue::from_static(impairment));
     }
     // An earlier release answers each escaped path with 404, which a client must not take for a missing key.
     if is_escaped {

@@ -18,6 +18,8 @@ use std::time::{Duration, Instant};
 
 /// How far a remote coordinator may raise the timestamp without asking. It spares a busy key a second round trip.
 const REMOTE_SLACK_MS: u64 = 10;
+/// A forwarded write that is older than this may have been passed to another coordinator, since this one was silent.
+const DELAY_MAX_MS: u64 = 100;
 /// No client is assumed to give up sooner, so a write within this time of an arrival is from no later call.
 const CLIENT_PATIENCE_MIN: Duration = STALL_MIN;
 
@@ -28,6 +30,8 @@ pub struct Arrival {
     pub(crate) unix_ms: u64,
     /// The first node has been asked already. Any later timestamp is that of a concurrent or later write.
     pub(crate) is_final: bool,
+    /// The write has been on its way for so long that the first node must confirm that it still waits. It is not sent.
+    pub(crate) is_delayed: bool,
 }
 
 impl Arrival {
@@ -38,7 +42,11 @@ impl Arrival {
     /// Returns the arrival of a request that this node has received `age` ago.
     pub(crate) fn new(now_ms: u64, age: Duration) -> Self {
         // An incremental backup looks back only so far for writes that were in flight.
-        Self { unix_ms: now_ms.saturating_sub(millis(age.min(DEADLINE_MAX))), is_final: false }
+        Self {
+            unix_ms: now_ms.saturating_sub(millis(age.min(DEADLINE_MAX))),
+            is_final: false,
+            is_delayed: false,
+        }
     }
 
     pub(crate) fn to_bits(self) -> u64 {
@@ -46,7 +54,17 @@ impl Arrival {
     }
 
     pub(crate) fn from_bits(bits: u64) -> Self {
-        Self { unix_ms: bits & !Self::FINAL, is_final: bits & Self::FINAL != 0 }
+        Self { unix_ms: bits & !Self::FINAL, is_final: bits & Self::FINAL != 0, is_delayed: false }
+    }
+
+    /// Returns the arrival of a forwarded write that has reached its coordinator at `now_ms`.
+    pub(crate) fn received_at(self, now_ms: u64) -> Self {
+        Self { is_delayed: !self.is_final && now_ms > self.unix_ms.saturating_add(DELAY_MAX_MS), ..self }
+    }
+
+    /// Returns the timestamp to report to the first node. A delayed write may be later than `held`, and must stay so.
+    pub(crate) fn to_report(self, held: Hlc) -> Hlc {
+        held.max(at_ms(self.unix_ms))
     }
 
     /// Returns the timestamp of a write whose client has read `seen`, on a replica whose latest timestamp is `held`.
@@ -57,6 +75,7 @@ impl Arrival {
         let limit = own.max(at_ms(self.unix_ms.saturating_add(slack_ms)));
 
         match held < limit {
+            _ if self.is_delayed => None,
             true => Some(own.max(Hlc(held.0 + 1))),
             false => self.is_final.then_some(own),
         }
@@ -71,7 +90,7 @@ impl Arrival {
     /// Returns the arrival with which a write is sent again, after its coordinator has reported the later timestamp `held`.
     pub(crate) fn settled(self, held: Hlc, is_overtaken: bool) -> Self {
         let unix_ms = if is_overtaken { self.unix_ms } else { (held.0 >> 16).saturating_add(1) };
-        Self { unix_ms, is_final: true }
+        Self { unix_ms, is_final: true, is_delayed: false }
     }
 }
 
@@ -106,7 +125,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const ARRIVAL: Arrival = Arrival { unix_ms: 1_000_000, is_final: false };
+    const ARRIVAL: Arrival = Arrival { unix_ms: 1_000_000, is_final: false, is_delayed: false };
 
     fn near_arrival() -> impl Strategy<Value = Hlc> {
         (999_990..1_000_030_u64, 0..3_u64).prop_map(|(ms, counter)| Hlc(at_ms(ms).0 + counter))

@@ -51,6 +51,11 @@ impl Shared {
         self.peers.contacts.with(peer).is_silent(now, self.env.lag().slowdown())
     }
 
+    /// Whether a peer may be about to count as silent.
+    pub(crate) fn is_overdue(&self, peer: NodeId, now: Instant) -> bool {
+        self.peers.contacts.with(peer).is_overdue(now)
+    }
+
     /// Waits for a peer's reply, and returns `None` as soon as the peer is silent.
     pub(crate) async fn unless_silent<T>(
         self: &Arc<Self>,

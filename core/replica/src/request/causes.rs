@@ -3,10 +3,12 @@
 //! [`RequestError::Unmet`](super::RequestError::Unmet) has only their ids, so each failure gets the name in its detail.
 
 use crate::{
+    dispatch::Shared,
     reply::{Failure, FailureCode},
     topology::Topology,
 };
-use rondel_proto::id::NodeId;
+use rondel_proto::id::{NodeId, Position};
+use std::collections::BTreeSet;
 
 /// Adds each node's name to its failure.
 pub(super) fn named(topology: &Topology, mut failures: Vec<(NodeId, Failure)>) -> Vec<(NodeId, Failure)> {
@@ -18,6 +20,27 @@ pub(super) fn named(topology: &Topology, mut failures: Vec<(NodeId, Failure)>) -
         };
     }
     failures
+}
+
+/// Names the owners that are down, for a quorum that no failed request explains.
+pub(super) fn owners_down(
+    shared: &Shared,
+    topology: &Topology,
+    position: Position,
+    n: u8,
+) -> Vec<(NodeId, Failure)> {
+    let peers = shared.peers();
+    let is_down = |node: &NodeId| {
+        peers.get(node).is_some_and(|peer| !peer.up || shared.transport.is_unreachable(*node))
+    };
+    let owners = topology.slots(topology.partition(position)).owners(n.into()).map(|owner| owner.node);
+
+    let down = BTreeSet::from_iter(owners.filter(is_down)).into_iter();
+    named(
+        topology,
+        down.map(|node| (node, Failure::because(FailureCode::Unreachable, "which owns the key and is down")))
+            .collect(),
+    )
 }
 
 /// Lists [`named`] failures, in parentheses after a space.

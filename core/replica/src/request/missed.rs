@@ -333,6 +333,10 @@ pub(super) async fn ask_all_but_one(
     for (node, report) in join_all(asked).await {
         match report {
             Err(failure) if silent.is_none() && is_of_a_lost_node(&failure) => silent = Some(node),
+            // Two members seldom fail together. More likely this node or its link is slow.
+            Err(failure) if is_of_a_lost_node(&failure) => {
+                return Ok((ask_about(shared, topology, partitions).await?, None));
+            }
             report => _ = all.insert(node, report?),
         }
     }

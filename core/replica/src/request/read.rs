@@ -195,7 +195,7 @@ struct Reading {
     overtaken: Option<(Ver, NodeId)>,
     answers: Inbox<Incoming>,
     /// When the latest request was sent.
-    last_sent_at: Instant,
+    last_sent_at: Option<Instant>,
     /// Stale responses have been counted without one [silent](silence) node.
     has_passed_over: bool,
 }
@@ -280,8 +280,12 @@ impl Reading {
         } else {
             preferences.active(n, Use::Read, up)
         };
-        let tally = ReadTally::new(spec.quorum, spec.rule, &list)
-            .map_err(|unmet| RequestError::unmet(unmet, Vec::new()))?;
+        let tally = ReadTally::new(spec.quorum, spec.rule, &list).map_err(|unmet| {
+            RequestError::unmet(
+                unmet,
+                super::causes::owners_down(shared, topology, spec.at.position, spec.quorum.n),
+            )
+        })?;
         Ok(Self {
             shared: shared.clone(),
             reach,
@@ -295,7 +299,7 @@ impl Reading {
             consulted: Consulted::default(),
             overtaken: None,
             answers: Inbox::default(),
-            last_sent_at: shared.env.now(),
+            last_sent_at: None,
             has_passed_over: false,
         })
     }
@@ -484,14 +488,14 @@ impl Reading {
     }
 
     fn fetch(&mut self, index: usize, item: bool) {
-        let ReplicaRequest { node, owned, .. } = self.asked[index];
+        let ReplicaRequest { node, owned, at, .. } = self.asked[index];
         let reply = self.answers.reply_to(index);
+        self.last_sent_at = Some(at);
         self.send_fetch(node, owned, if item { 0 } else { flags::DIGEST }, reply);
     }
 
     /// Fetches from `node` as the owner of `slots`. With no slots, the node returns whatever it holds.
-    fn send_fetch(&mut self, node: NodeId, slots: u16, flags: u8, reply: ReplyTo) {
-        self.last_sent_at = self.shared.env.now();
+    fn send_fetch(&self, node: NodeId, slots: u16, flags: u8, reply: ReplyTo) {
         let message = self.spec.fetch(&self.shared, self.list.ver(), slots, flags);
         self.shared.send(node, self.spec.service, message, reply);
     }

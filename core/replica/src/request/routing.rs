@@ -60,10 +60,13 @@ pub async fn update(
     body: Bytes,
     repetition: Repetition,
 ) -> Result<Written, RequestError> {
-    if repetition == Repetition::AskOutcome {
-        // Once the update has run, no error can promise that it had no effect. So reject an impossible quorum first.
-        refuse_if_unsatisfiable(shared, topology, &spec)?;
-    }
+    let position = spec.at.position;
+    let n = spec.quorum.n;
+    // Once the update has run, no error can promise that it had no effect. So reject an impossible quorum first.
+    let checked = match repetition {
+        Repetition::AskOutcome => refuse_if_unsatisfiable(shared, topology, &spec),
+        _ => Ok(()),
+    };
 
     // A probe may wait behind the bytes of a large update, and a second copy of those would add to the cause.
     let repetition = match (repetition, SizeClass::of(&body)) {
@@ -71,7 +74,10 @@ pub async fn update(
         _ => repetition,
     };
     let mut update = RoutedUpdate { shared, topology, spec, message, body, repetition, is_forwarded: false };
-    let mut outcome = update.route().await;
+    let mut outcome = match checked {
+        Ok(()) => update.route().await,
+        Err(error) => Err(error),
+    };
 
     // A remote coordinator reports only counts, and a replica's refusal names neither the node nor its disk.
     if let Err(RequestError::Unmet { failures, .. }) = &mut outcome {
@@ -79,6 +85,9 @@ pub async fn update(
         failures.retain(|(node, _)| disks.iter().all(|(sick, _)| sick != node));
         *failures = super::causes::named(topology, std::mem::take(failures));
         failures.extend(disks);
+        if failures.is_empty() {
+            *failures = super::causes::owners_down(shared, topology, position, n);
+        }
     }
     outcome
 }
@@ -108,6 +117,12 @@ impl RoutedUpdate<'_> {
             retry_pause: RETRY_PAUSE,
         };
         Router { shared: self.shared, service: self.spec.service, bytes: self.body.len() }.route(rules, self)
+    }
+
+    fn has_silent_owner(&self) -> bool {
+        let now = self.shared.env.now();
+        let slots = self.topology.slots(self.topology.partition(self.spec.at.position));
+        slots.owners(self.spec.quorum.n.into()).any(|owner| self.shared.is_overdue(owner.node, now))
     }
 
     /// Has one coordinator run the update. It gets the update twice if it must ask for its timestamp.
@@ -219,7 +234,9 @@ impl Routed for RoutedUpdate<'_> {
         if attempt.follows_loss {
             shared.metrics.retries.repeated_forwards.increment(1);
             self.spec.arrival = self.spec.arrival.map(Arrival::after_silence);
-            // A batch would wait for the lost node again.
+        }
+        // A batch would wait for that node again.
+        if self.spec.bulk && (attempt.follows_loss || self.has_silent_owner()) {
             self.spec.bulk = false;
         }
 
@@ -391,6 +408,12 @@ pub async fn serve(
         return reply.fail(FailureCode::BadRequest);
     };
 
+    // A large write may be slow on its way, and its sender leaves no coordinator early.
+    let arrival = arrival.map(Arrival::from_bits).map(|arrival| match SizeClass::of(&body) {
+        SizeClass::Small => arrival.received_at(shared.env.wall_ms()),
+        SizeClass::Large => arrival,
+    });
+
     // A request for an outcome starts no write.
     let retry = head.flags & flags::RETRY != 0;
     let sender = if retry { Sender::Local } else { shared.sender_of(&head) };
@@ -405,7 +428,7 @@ pub async fn serve(
         by_first_owner: is_by_first_owner(&head),
         bulk: head.flags & flags::BULK != 0,
         sender: sender.clone(),
-        arrival: arrival.map(Arrival::from_bits),
+        arrival,
         received: None,
     };
     let is_misrouted =
@@ -429,7 +452,9 @@ pub async fn serve(
     };
 
     reply.send(match outcome {
-        Ok(Written { later_write: Some(held), .. }) => Err(forwarding::later_write(held)),
+        Ok(Written { later_write: Some(held), .. }) => {
+            Err(forwarding::later_write(arrival.map_or(held, |arrival| arrival.to_report(held))))
+        }
         Ok(written) => Ok(encode_written(&written, forwarding::reads_row_size(&head))),
         Err(error) => match sender.check(&shared.env, shared.env.now()) {
             Err(abandoned) if error.nothing_was_done() => Err(forwarding::abandoned(abandoned)),

@@ -20,7 +20,10 @@ pub struct Contact {
     probed_since: Option<Instant>,
     failed_at: Option<Instant>,
     is_probing: bool,
-    round_trip: Duration,
+    /// The shortest round trip on the connection.
+    shortest_round_trip: Duration,
+    /// How long the last two answered probes took.
+    probe_times: [Duration; 2],
 }
 
 impl Contact {
@@ -33,7 +36,7 @@ impl Contact {
 
     /// Records that a request needs evidence. Returns whether the caller must send a probe, since none is in flight.
     pub fn begin_probe(&mut self, now: Instant, round_trip: Option<Duration>) -> bool {
-        self.round_trip = round_trip.unwrap_or(self.round_trip);
+        self.shortest_round_trip = round_trip.unwrap_or(self.shortest_round_trip);
         self.probed_since.get_or_insert(now);
         !std::mem::replace(&mut self.is_probing, true)
     }
@@ -42,7 +45,10 @@ impl Contact {
     pub fn end_probe(&mut self, sent: Instant, now: Instant, is_answered: bool) {
         self.is_probing = false;
         match is_answered {
-            true => self.answered(sent, now),
+            true => {
+                self.probe_times = [self.probe_times[1], now.saturating_duration_since(sent)];
+                self.answered(sent, now);
+            }
             false => self.failed_at = Some(now),
         }
     }
@@ -63,12 +69,17 @@ impl Contact {
     pub(super) fn silent_at(&self, slowdown: u32) -> Option<Instant> {
         let since = self.probed_since?;
         let last_sign = self.heard_at.map_or(since, |heard| heard.max(since));
-        Some(last_sign + (SILENCE_MIN + 2 * self.round_trip) * slowdown)
+        Some(last_sign + (SILENCE_MIN + 2 * self.round_trip()) * slowdown)
     }
 
     /// Returns how long a reply counts as recent.
     pub(super) fn fresh_for(&self) -> Duration {
-        FRESH_FOR + self.round_trip
+        FRESH_FOR + self.round_trip()
+    }
+
+    /// A path can become longer for good, while one slow probe may only have met a pause.
+    fn round_trip(&self) -> Duration {
+        self.shortest_round_trip.max(self.probe_times[0].min(self.probe_times[1]))
     }
 
     #[must_use]
@@ -77,7 +88,8 @@ impl Contact {
     }
 
     /// Whether the answer to a probe is later than the round trip explains.
-    pub(super) fn is_overdue(&self, now: Instant) -> bool {
+    #[must_use]
+    pub fn is_overdue(&self, now: Instant) -> bool {
         self.probed_since.is_some_and(|since| now > since + self.fresh_for())
     }
 

@@ -160,7 +160,9 @@ enum Phase {
     Hedging,
     Sent {
         attempt: Attempt,
+        /// When the attempt was chosen, if that needed the time.
         at: Option<Instant>,
+        is_watched: bool,
     },
     Resending {
         attempt: Attempt,
@@ -209,7 +211,7 @@ impl Route {
         match self.phase {
             Phase::Failed | Phase::Sent { .. } => RouteStep::Fail,
             Phase::Pausing(at) | Phase::Resending { at, .. } if node.now() < at => RouteStep::Wait(at),
-            Phase::Resending { attempt, .. } => self.send(attempt),
+            Phase::Resending { attempt, .. } => self.send(attempt, None),
             Phase::Hedging => {
                 let has_others = candidates.iter().any(|it| !self.tried.contains(it));
                 if !has_others || !self.hedge(node) {
@@ -225,22 +227,22 @@ impl Route {
     pub fn watch(&mut self, candidates: &[NodeId], patience: Duration, node: &mut impl RoutingNode) -> Watch {
         let heeds_silence = self.heeds_silence();
         let may_leave = heeds_silence || self.is_repeatable();
-        let (Phase::Sent { attempt, at }, true) = (&mut self.phase, may_leave) else {
+        let (Phase::Sent { attempt, at, is_watched }, true) = (&mut self.phase, may_leave) else {
             return Watch::ToTheEnd;
         };
         let peer = attempt.node;
 
-        let now = node.now();
-        let sent = *at.get_or_insert(now);
+        let sent = *at.get_or_insert_with(|| node.now());
         let late_at = sent + patience;
         let contact = node.contact(peer);
-        if now == sent {
+        if !std::mem::replace(is_watched, true) {
             return Watch::Until(if heeds_silence {
-                late_at.min(now + contact.fresh_for())
+                late_at.min(sent + contact.fresh_for())
             } else {
                 late_at
             });
         }
+        let now = node.now();
 
         // A slow coordinator is better than none, and than one that would only refuse.
         let is_alternative = |other: &NodeId| match *other == self.rules.me {
@@ -351,18 +353,16 @@ impl Route {
             }
 
             // This node needs no evidence, and its requests no reading of the clock.
-            let readiness =
-                if candidate == self.rules.me { Readiness::Ready } else { self.readiness(candidate, node) };
+            let now = (candidate != self.rules.me).then(|| node.now());
+            let readiness = now.map_or(Readiness::Ready, |now| self.readiness(candidate, now, node));
             match readiness {
                 Readiness::Ready => {
                     let follows_loss = std::mem::take(&mut self.follows_loss);
                     let may_have_run = self.may_have_run;
-                    return self.send(Attempt {
-                        node: candidate,
-                        asks_outcome: false,
-                        follows_loss,
-                        may_have_run,
-                    });
+                    return self.send(
+                        Attempt { node: candidate, asks_outcome: false, follows_loss, may_have_run },
+                        now,
+                    );
                 }
                 Readiness::Probed(silent_at) if node.now() < silent_at => return self.wait(silent_at, node),
                 Readiness::Probed(_) => has_silent = true,
@@ -382,8 +382,7 @@ impl Route {
     }
 
     /// Judges a peer by its replies, and probes it if they are too old.
-    fn readiness(&mut self, peer: NodeId, node: &mut impl RoutingNode) -> Readiness {
-        let now = node.now();
+    fn readiness(&mut self, peer: NodeId, now: Instant, node: &mut impl RoutingNode) -> Readiness {
         let contact = node.contact(peer);
         let awaited = self.probes.iter().position(|probe| probe.peer == peer);
         let probe = awaited.map(|index| self.probes[index]);
@@ -429,10 +428,10 @@ impl Route {
         RouteStep::Retry
     }
 
-    fn send(&mut self, attempt: Attempt) -> RouteStep {
+    fn send(&mut self, attempt: Attempt, at: Option<Instant>) -> RouteStep {
         // The answers to these probes will be old when this attempt has ended.
         self.probes.clear();
-        self.phase = Phase::Sent { attempt, at: None };
+        self.phase = Phase::Sent { attempt, at, is_watched: false };
         RouteStep::Send(attempt)
     }
 

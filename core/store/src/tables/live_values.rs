@@ -1,5 +1,6 @@
 //! Value log accounting: a data file's live bytes per segment, persisted in the same transactions as its rows.
 
+use parking_lot::Mutex;
 use redb::{Database, ReadableDatabase as _, TableDefinition};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,20 +46,26 @@ impl LiveValues {
         self.bytes.get(&segment).copied().unwrap_or(0)
     }
 
-    /// Persists the changes in a full commit.
-    pub(super) fn keep(&mut self, transaction: &redb::WriteTransaction) -> Result<(), redb::Error> {
-        self.changed_in_part.clear();
-        if self.changed.is_empty() {
+    /// Persists the changes in a full commit. The runtime takes the lock of `live`, so this releases it first.
+    pub(super) fn keep(live: &Mutex<Self>, transaction: &redb::WriteTransaction) -> Result<(), redb::Error> {
+        let mut live = live.lock();
+        live.changed_in_part.clear();
+        if live.changed.is_empty() {
             return Ok(());
         }
+        let changed = std::mem::take(&mut live.changed);
+        let changed = Vec::from_iter(changed.into_iter().map(|segment| (segment, live.of(segment))));
+        let parts = std::mem::take(&mut live.parts);
+        drop(live);
+
         let mut kept = transaction.open_table(LIVE_VALUES)?;
-        for segment in std::mem::take(&mut self.changed) {
-            match self.of(segment) {
+        for (segment, bytes) in changed {
+            match bytes {
                 0 => kept.remove(segment)?,
                 bytes => kept.insert(segment, bytes)?,
             };
         }
-        if std::mem::take(&mut self.parts) > 0 {
+        if parts > 0 {
             transaction.delete_table(LIVE_VALUES_OF_PARTS)?;
         }
         Ok(())
@@ -66,16 +73,22 @@ impl LiveValues {
 
     /// Persists the changes in a partial commit, as a single entry because partial commits are frequent. This can't be
     /// skipped: closing the file makes partial commits durable.
-    pub(super) fn keep_of_part(&mut self, transaction: &redb::WriteTransaction) -> Result<(), redb::Error> {
-        let changed = std::mem::take(&mut self.changed_in_part);
+    pub(super) fn keep_of_part(
+        live: &Mutex<Self>,
+        transaction: &redb::WriteTransaction,
+    ) -> Result<(), redb::Error> {
+        let mut live = live.lock();
+        let changed = std::mem::take(&mut live.changed_in_part);
         if changed.is_empty() {
             return Ok(());
         }
-        let pair = |segment: u64| [segment, self.of(segment)].map(u64::to_le_bytes);
+        let pair = |segment: u64| [segment, live.of(segment)].map(u64::to_le_bytes);
         let pairs = changed.into_iter().map(pair).collect::<Vec<_>>();
-        let pairs = pairs.as_flattened().as_flattened();
-        transaction.open_table(LIVE_VALUES_OF_PARTS)?.insert(self.parts, pairs)?;
-        self.parts += 1;
+        let number = live.parts;
+        live.parts += 1;
+        drop(live);
+
+        transaction.open_table(LIVE_VALUES_OF_PARTS)?.insert(number, pairs.as_flattened().as_flattened())?;
         Ok(())
     }
 

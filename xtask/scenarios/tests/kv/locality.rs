@@ -87,7 +87,8 @@ async fn among_owners<T>(
 
 #[test]
 fn listing_a_placed_bucket_asks_only_its_three_owners_at_any_cluster_size() {
-    for size in [5, 8] {
+    // Two members must be paused, since any query does without one.
+    for size in [6, 8] {
         with_nodes(size.into(), size, async |nodes| {
             let bucket = placed(&nodes, "bucket").await;
             let group = position_of_group(&nodes.client(0).await, &bucket);

@@ -166,11 +166,14 @@ fn a_query_does_not_rely_on_an_owner_that_has_just_resumed() {
             write(&client, &format!("missed-{key}"), strict.clone()).await;
         }
 
+        // Node 1 learns of its absence only at the end of a round, which waits for a relay to node 2.
+        control.net().isolate(1, [2]);
         nodes.resume(1);
-        for _ in 0..300 {
+        let query = async |delay_ms| {
+            control.sleep(Duration::from_millis(delay_ms)).await;
             assert_eq!(count_keys(&client).await, KEYS as usize);
-            control.sleep(Duration::from_millis(2)).await;
-        }
+        };
+        join_all((0..2_000).step_by(20).map(query)).await;
     });
 }
 

@@ -576,7 +576,7 @@ fn a_refusal_after_a_coordinator_was_lost_does_not_say_that_nothing_was_done() {
         };
         let meanwhile = async {
             // The condition holds when it is tried first.
-            nodes.control().sleep(Duration::from_millis(500)).await;
+            nodes.control().sleep(Duration::from_millis(100)).await;
             put(&writing, "b", None).await.unwrap();
         };
         let (told, ()) = futures_util::future::join(put_if_absent, meanwhile).await;

@@ -117,8 +117,9 @@ fn a_cut_off_node_sends_go_away_only_to_clients_that_have_opted_in() {
 
         listener.cut_off().await;
         let put = RpbPutReq { bucket: "b".into(), key: Some("k".into()), ..RpbPutReq::default() };
-        ask::<_, RpbPutResp>(&mut own, &put).await.unwrap();
-        assert_eq!(rest_of(&mut own).await, go_away::FRAME);
+        own.write_all(&frame(&put)).await.unwrap();
+        let response = [0, 0, 0, 1, RpbPutResp::CODE.number()];
+        assert_eq!(rest_of(&mut own).await, [response, go_away::FRAME].concat());
         for _ in 0..2 {
             ask::<_, RpbPutResp>(&mut riaks, &put).await.unwrap();
         }

@@ -170,6 +170,7 @@ impl Reading {
                 self.consulted.0.insert(keeper, None);
                 let answers = self.answers.clone();
                 let reply = ReplyTo::new(move |outcome| answers.push(Incoming::Consulted(keeper, outcome)));
+                self.last_sent_at = Some(self.shared.env.now());
                 self.send_fetch(keeper, 0, 0, reply);
                 ConsultStatus::NotYet
             }

@@ -26,7 +26,8 @@ impl Reading {
         let due = self.asked.iter().filter(|asked| asked.is_due()).map(|asked| asked.node);
         let delay = |node| self.shared.read_score(node, self.spec.service).hedge_delay();
         let delays = due.chain(self.consulted.due()).map(delay);
-        Some(delays.max().map_or(self.last_sent_at, |delay| self.last_sent_at + delay.max(PATIENCE_MIN)))
+        let patience = delays.max().map_or(Duration::ZERO, |delay| delay.max(PATIENCE_MIN));
+        self.last_sent_at.map(|sent_at| sent_at + patience)
     }
 
     /// Counts the responses of stale owners if one silent node is all that they wait for, and another owner is up to date.

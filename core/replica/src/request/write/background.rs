@@ -81,14 +81,15 @@ impl QuorumWrite {
         let env = self.shared.env.clone();
         let mut owed = Owed { ledger: self.shared.handoff.hints.clone(), nodes: Vec::new() };
         let waited = self.spec.quorum.waits_for_a_disk();
-        let owed_from = env.now() + if waited { OWED_AFTER } else { LAZILY_OWED_AFTER };
-        self.spec.deadline = self.spec.deadline.max(env.now() + REST_MIN);
+        let mut now = env.now();
+        let owed_from = now + if waited { OWED_AFTER } else { LAZILY_OWED_AFTER };
+        self.spec.deadline = self.spec.deadline.max(now + REST_MIN);
         while !self.is_over() {
             if self.catch_up().await.is_err() && self.overtaken.take().is_some() {
                 // This node could not learn the new owners. Fallbacks accept the write regardless.
                 std::mem::take(&mut self.refused).into_iter().for_each(|index| self.stand_in_for(index));
             }
-            let is_late = env.now() >= owed_from;
+            let is_late = now >= owed_from;
             if is_late {
                 owed.are(self.outstanding());
             }
@@ -109,6 +110,9 @@ impl QuorumWrite {
                     self.hedge_late(false);
                 }
                 Err(_) => self.hedge_late(false),
+            }
+            if !self.is_over() {
+                now = env.now();
             }
         }
         late

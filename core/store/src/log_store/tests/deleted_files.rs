@@ -161,7 +161,10 @@ fn the_first_write_into_a_truncated_segment_fails() {
     let sim = Sim::new(7);
     sim.run_until(async {
         let store = open(&sim).await;
-        store.log.segments.lock().needed_files().for_each(|segment| segment.file.set_len(0).unwrap());
+        let segments = Vec::from_iter(store.log.segments.lock().needed_files());
+        for segment in segments {
+            segment.file.set_len(0).unwrap();
+        }
 
         until_durable(&store, store.apply(vec![sound(0)]).unwrap()).await.unwrap_err();
     });

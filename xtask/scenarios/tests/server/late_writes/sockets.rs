@@ -96,6 +96,8 @@ fn a_consistent_write_that_was_forwarded_to_a_paused_owner_runs_only_if_its_clie
     run(async |nodes| {
         let (owners, outsider) = nodes.placement(CONSISTENT, "k");
         for has_gone in [true, false] {
+            // A write goes only to a coordinator that has just answered.
+            nodes.delete(outsider, CONSISTENT, "k").await;
             nodes.0.pause(owners[0]);
             let mut connection = nodes.send(outsider, &put(CONSISTENT, "k", "v", Some((1, 1)))).await;
             nodes.sleep(Duration::from_secs(1)).await;

@@ -15,6 +15,7 @@ use crate::sim::combined::{
     backup::Backup,
     driver::Driver,
     site::{CheckResult, LIVENESS_MAX, Site, failed, poll_until_ok, within},
+    swarm::Knob,
 };
 use futures_util::future::try_join;
 use promise::Event;
@@ -80,8 +81,9 @@ impl Story {
 impl Driver {
     /// Plays the stories of the run's seed, and lets the cluster settle after each.
     pub(in crate::sim::combined) async fn check_latency(&mut self) -> CheckResult {
-        // Such a store refuses writes without any fault.
-        if self.run.scenario.swarm.may_fill_stores() {
+        // A full store refuses writes without any fault, and the bounds are for one data center.
+        let swarm = &self.run.scenario.swarm;
+        if swarm.may_fill_stores() || swarm.knobs.is_on(Knob::DistanceMs) {
             return Ok(());
         }
 
@@ -208,7 +210,7 @@ impl Driver {
 }
 
 impl Site {
-    /// Undoes what the knobs have done to the network and the threads. The bounds are for one data center.
+    /// Undoes what the knobs have done to the network and the threads.
     fn restore_machines(&self) {
         let control = &self.run.control;
         control.let_threads_stand_still(0);

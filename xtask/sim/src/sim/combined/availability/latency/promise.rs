@@ -152,6 +152,7 @@ mod tests {
     #[test]
     fn only_a_write_that_cannot_be_repeated_and_has_met_the_fault_is_excused() {
         let unknown = Failure::Unknown(String::new());
+        let refused = Failure::refused("");
         let passes = |probe: Probe, period_ms: Range<u64>, failure, event| {
             let period = Duration::from_millis(period_ms.start)..Duration::from_millis(period_ms.end);
             probe.judge(&period, failure, event, Some(Duration::from_secs(1)), None).is_ok()
@@ -162,7 +163,7 @@ mod tests {
         assert!(!passes(Probe::Increment, 1_051..1_060, Some(&unknown), Event::Kill));
         assert!(!passes(Probe::Increment, 900..990, Some(&unknown), Event::Kill));
         assert!(!passes(Probe::Increment, 990..1_010, Some(&unknown), Event::Stop));
-        assert!(!passes(Probe::Increment, 990..1_010, Some(&Failure::refused("")), Event::Kill));
+        assert!(!passes(Probe::Increment, 990..1_010, Some(&refused), Event::Kill));
         assert!(!passes(Probe::Write, 990..1_291, None, Event::Kill));
         assert!(passes(Probe::ConsistentRead, 990..1_990, None, Event::Kill));
     }

@@ -9,7 +9,7 @@ use crate::sim::{
         client::{Checked, Client, Contract},
         node::Node,
         site::{CheckResult, Site},
-        swarm::DataKind,
+        swarm::{DataKind, Knob},
         workloads::{Failure, KEYS, Quorum, Update, Workload, s3},
     },
     plan::small,
@@ -93,6 +93,12 @@ impl<'a> Traffic<'a> {
             counts: RefCell::new(counts),
             host_lost_at: Cell::new(None),
         }
+    }
+
+    /// Whether a few concurrent writes can exceed the limit on an object's siblings or size.
+    fn has_tight_limits(&self) -> bool {
+        let knobs = &self.site.run.scenario.swarm.knobs;
+        knobs.get(Knob::Siblings) < 100 || knobs.get(Knob::ObjectBytes) < 1 << 20
     }
 
     pub(super) fn counts(&self) -> LatencyCounts {
@@ -310,9 +316,13 @@ impl Call<'_> {
         let response: Result<T, Failure> = request.await?;
         let period = began..control.elapsed();
 
+        // The next coordinator refuses a write beyond a limit, and can't know whether a silent one has accepted it.
+        let is_refusable = probe == Probe::Write && event.may_lose_host() && self.traffic.has_tight_limits();
+        let failure =
+            response.as_ref().err().filter(|it| !is_refusable || !matches!(it, Failure::Unknown(_)));
+
         let event_at = self.window.event_at.get();
-        let Err(problem) =
-            probe.judge(&period, response.as_ref().err(), event, event_at, self.traffic.host_lost_at.get())
+        let Err(problem) = probe.judge(&period, failure, event, event_at, self.traffic.host_lost_at.get())
         else {
             return Ok(response);
         };
