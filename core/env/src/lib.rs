@@ -16,6 +16,7 @@ mod production;
 #[doc(hidden)]
 mod retry_budget;
 mod rng;
+mod shedder;
 mod stall;
 mod tcp;
 mod wake_order;
@@ -40,6 +41,8 @@ pub use production::callers::expecting_member;
 #[doc(hidden)]
 pub use retry_budget::{BudgetLimits, Priority, RetryBudget};
 pub use rng::Rng;
+#[doc(hidden)]
+pub use shedder::{LoadShedder, Ticket};
 #[doc(hidden)]
 pub use stall::{STALL_MIN, StallDetector, StallPeriod};
 pub use tcp::{Listener, ReservedPort, Stream};

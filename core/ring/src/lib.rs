@@ -18,13 +18,15 @@
 //! 4. `causal/`: version vectors, siblings and the hybrid logical clock.
 //! 5. `ring/claim/`: which slots move when members change.
 //! 6. `caspaxos/`: the acceptor and proposer of linearizable registers.
-//! 7. `staleness/`: the prediction of stale reads.
+//! 7. `missed/`: the writes that an owner may have missed. `staleness/`: the prediction of stale reads.
 
 #![expect(rustdoc::private_intra_doc_links, reason = "hidden modules are documented for contributors")]
 
 #[doc(hidden)]
 pub mod caspaxos;
 pub mod causal;
+#[doc(hidden)]
+pub mod missed;
 #[doc(hidden)]
 pub mod quorum;
 pub mod ring;

@@ -4,10 +4,9 @@
 //! [`LoadShedder`], and leaves hints for the peers that have a [backlog](PeerBacklogs).
 
 mod backlog;
-mod shedder;
 
+pub(crate) use crate::env::{LoadShedder, Ticket};
 pub(crate) use backlog::{OverdueCopy, PeerBacklogs};
-pub(crate) use shedder::{LoadShedder, Ticket};
 
 use futures_util::{StreamExt as _, stream};
 use std::time::Duration;

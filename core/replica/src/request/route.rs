@@ -10,7 +10,7 @@ use crate::{
     limits::DEADLINE_MAX,
     overload::{prompt_answer_time, weight_of},
     reply::{Failure, FailureCode},
-    routing::{Contact, Route, RouteStep, RoutingNode, Watch},
+    routing::{AttemptWatch, Contact, Route, RouteStep, RoutingNode},
 };
 use rondel_proto::id::NodeId;
 use smallvec::SmallVec;
@@ -93,12 +93,15 @@ impl Router<'_> {
             let patience = request.patience(attempt.node);
             let mut running = pin!(request.attempt(attempt));
             let outcome = loop {
-                let watch =
-                    if is_remote { route.watch(&candidates, patience, &mut self) } else { Watch::ToTheEnd };
+                let watch = if is_remote {
+                    route.watch(&candidates, patience, &mut self)
+                } else {
+                    AttemptWatch::ToTheEnd
+                };
                 match watch {
-                    Watch::ToTheEnd => break Some(running.await),
-                    Watch::Leave => break None,
-                    Watch::Until(at) => {
+                    AttemptWatch::ToTheEnd => break Some(running.await),
+                    AttemptWatch::Leave => break None,
+                    AttemptWatch::Until(at) => {
                         if let Ok(outcome) = shared.env.timeout_at(at, &mut running).await {
                             break Some(outcome);
                         }

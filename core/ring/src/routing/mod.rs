@@ -103,7 +103,7 @@ pub enum RouteStep {
 
 /// What the driver does about an attempt on a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Watch {
+pub enum AttemptWatch {
     /// Waits for its end.
     ToTheEnd,
     /// Waits until this time, and asks again.
@@ -224,11 +224,16 @@ impl Route {
     }
 
     /// Decides about the attempt in flight. After `patience` it counts as late, even if its node answers probes.
-    pub fn watch(&mut self, candidates: &[NodeId], patience: Duration, node: &mut impl RoutingNode) -> Watch {
+    pub fn watch(
+        &mut self,
+        candidates: &[NodeId],
+        patience: Duration,
+        node: &mut impl RoutingNode,
+    ) -> AttemptWatch {
         let heeds_silence = self.heeds_silence();
         let may_leave = heeds_silence || self.is_repeatable();
         let (Phase::Sent { attempt, at, is_watched }, true) = (&mut self.phase, may_leave) else {
-            return Watch::ToTheEnd;
+            return AttemptWatch::ToTheEnd;
         };
         let peer = attempt.node;
 
@@ -236,7 +241,7 @@ impl Route {
         let late_at = sent + patience;
         let contact = node.contact(peer);
         if !std::mem::replace(is_watched, true) {
-            return Watch::Until(if heeds_silence {
+            return AttemptWatch::Until(if heeds_silence {
                 late_at.min(sent + contact.fresh_for())
             } else {
                 late_at
@@ -254,16 +259,16 @@ impl Route {
         let is_silent = heeds_silence && contact.is_silent(now, node.slowdown());
         if is_silent || now >= late_at {
             let leaves = has_alternative && now < self.rules.deadline && self.hedge(node);
-            return if leaves { Watch::Leave } else { Watch::Until(now + LOOK_EVERY) };
+            return if leaves { AttemptWatch::Leave } else { AttemptWatch::Until(now + LOOK_EVERY) };
         }
         if !heeds_silence || !has_alternative {
-            return Watch::Until(late_at);
+            return AttemptWatch::Until(late_at);
         }
 
         if !contact.is_fresh(now) {
             node.probe(peer);
         }
-        Watch::Until(late_at.min(node.contact(peer).look_again_at(now, node.slowdown())))
+        AttemptWatch::Until(late_at.min(node.contact(peer).look_again_at(now, node.slowdown())))
     }
 
     /// Records the failure of the attempt in flight.

@@ -2,7 +2,9 @@
 //!
 //! Time advances in milliseconds. The failure detector marks a dead peer down after two seconds.
 
-use super::{Attempt, Contact, Rejection, Repetition, Route, RouteRules, RouteStep, RoutingNode, Watch};
+use super::{
+    Attempt, AttemptWatch, Contact, Rejection, Repetition, Route, RouteRules, RouteStep, RoutingNode,
+};
 use rondel_proto::id::NodeId;
 use std::time::{Duration, Instant};
 
@@ -199,9 +201,9 @@ impl ModelRequest {
 
     fn watch(&mut self, node: &mut ModelNode) {
         match self.route.watch(&node.candidates(), PATIENCE, node) {
-            Watch::ToTheEnd => self.wake_ms = u64::MAX,
-            Watch::Until(at) => self.wake_ms = node.ms_of(at),
-            Watch::Leave => {
+            AttemptWatch::ToTheEnd => self.wake_ms = u64::MAX,
+            AttemptWatch::Until(at) => self.wake_ms = node.ms_of(at),
+            AttemptWatch::Leave => {
                 self.in_flight = None;
                 self.route.rejected(Rejection::Unknown, node);
             }

@@ -1,5 +1,5 @@
 use super::{
-    Attempt, Rejection, Repetition, Route, RouteRules, RouteStep, Watch,
+    Attempt, AttemptWatch, Rejection, Repetition, Route, RouteRules, RouteStep,
     model::{ME, ModelNode, PEERS},
 };
 use rondel_proto::id::NodeId;
@@ -107,7 +107,7 @@ fn a_late_attempt_is_not_left_for_a_node_that_would_refuse() {
         node.now_ms = 1_000;
         let watch = route.watch(&candidates, Duration::from_secs(1), &mut node);
 
-        assert_eq!(watch == Watch::Leave, !is_refusing);
+        assert_eq!(watch == AttemptWatch::Leave, !is_refusing);
     }
 }
 

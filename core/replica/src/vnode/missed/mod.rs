@@ -1,26 +1,22 @@
 //! Staleness tracking: the writes to its own slots that this node may have missed (docs/internals/stale-owners.md).
 //!
 //! Only the node itself can know that it may have been absent. It becomes *possibly stale* when it starts,
-//! stalls, hears that a peer marked it down, or sees a member go down or come up. Three pure state machines track what
-//! follows, and [`MissedWrites`] combines them under one lock:
-//!
-//! * [`discovery`] learns which members hold hints for the node;
-//! * [`comparisons`] has the ranges in which only anti-entropy can find the missed writes;
-//! * [`presumed`] has the members that can't be asked, and may hold hints.
+//! stalls, hears that a peer marked it down, or sees a member go down or come up. [`MissedWrites`] combines the
+//! [state machines](rondel_ring::missed) that track what follows under one lock.
 
-mod comparisons;
-mod discovery;
-mod presumed;
-
-pub(crate) use discovery::{HintReport, Round};
-pub(crate) use presumed::DownMember;
+pub(crate) use rondel_ring::missed::{
+    discovery::{HintReport, Round},
+    presumed::DownMember,
+};
 
 use crate::ring::Arcs;
-use comparisons::{ComparisonStart, PendingComparisons};
-use discovery::{HintDiscovery, HintRanges, Reports};
 use parking_lot::Mutex;
-use presumed::PresumedHolders;
 use rondel_proto::id::NodeId;
+use rondel_ring::missed::{
+    comparisons::{ComparisonStart, PendingComparisons},
+    discovery::{HintDiscovery, HintRanges, Reports},
+    presumed::PresumedHolders,
+};
 use std::{
     collections::BTreeMap,
     sync::atomic::{AtomicBool, AtomicU64, Ordering},

@@ -1,7 +1,8 @@
 //! Tests of the three state machines together.
 
-use super::{discovery::ROUNDS, *};
+use super::*;
 use crate::ring::{Bits, Partition};
+use rondel_ring::missed::discovery::ROUNDS;
 
 fn now() -> Instant {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();

@@ -22,8 +22,9 @@ const RECENT: usize = 5;
 /// For this many cohorts after requests were very late, the lowest floor applies: 30 s.
 const VERY_LATE_MEMORY: usize = 120;
 
+/// Decides which requests a node admits.
 #[derive(Debug)]
-pub(crate) struct LoadShedder(Mutex<Load>);
+pub struct LoadShedder(Mutex<Load>);
 
 #[derive(Debug, Default)]
 struct Load {
@@ -52,7 +53,7 @@ struct Cohort {
 
 /// An admitted request. Unless it is [answered](Self::answered), it counts as late.
 #[derive(Debug)]
-pub(crate) struct Ticket<'a> {
+pub struct Ticket<'a> {
     shedder: &'a LoadShedder,
     cohort: usize,
     weight: u32,
@@ -67,7 +68,7 @@ impl Default for LoadShedder {
 
 impl LoadShedder {
     /// Admits a request, or returns `None` if it would only lengthen a queue.
-    pub(crate) fn admit(&self, weight: u32) -> Option<Ticket<'_>> {
+    pub fn admit(&self, weight: u32) -> Option<Ticket<'_>> {
         let mut load = self.load();
         if load.is_shedding && load.is_full() {
             load.cohorts[0].has_refused = true;
@@ -81,7 +82,7 @@ impl LoadShedder {
     }
 
     /// Begins the next cohort if it is due. One task must call this several times per cohort.
-    pub(crate) fn tick(&self, now: Instant) {
+    pub fn tick(&self, now: Instant) {
         let mut load = self.load();
         if load.began.is_some_and(|began| now < began + COHORT_TIME) {
             return;
@@ -106,7 +107,8 @@ impl LoadShedder {
         load.began = Some(now);
     }
 
-    pub(crate) fn has_recent_requests(&self) -> bool {
+    /// Whether a request is in flight, or was admitted within the last second.
+    pub fn has_recent_requests(&self) -> bool {
         let load = self.load();
         load.requests_in_flight > 0 || load.cohorts.range(..RECENT).any(|cohort| cohort.admitted > 0)
     }
@@ -146,7 +148,7 @@ impl Load {
 
 impl Ticket<'_> {
     /// Records that the request has ended before its deadline, and before its caller has gone.
-    pub(crate) fn answered(mut self) {
+    pub fn answered(mut self) {
         self.is_answered = true;
     }
 }
@@ -170,9 +172,9 @@ impl Drop for Ticket<'_> {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the tests need any instant")]
 mod tests {
     use super::*;
-    use crate::testing::Sim;
 
     const STEP: Duration = Duration::from_millis(10);
     const STEPS_PER_S: usize = 100;
@@ -189,7 +191,7 @@ mod tests {
     /// never answered.
     fn model(stuck_every: usize, rates: impl Fn(usize) -> (usize, usize)) -> Vec<Second> {
         let shedder = LoadShedder::default();
-        let mut now = Sim::new(0).now();
+        let mut now = Instant::now();
         let mut queue = VecDeque::new();
         let mut stuck = Vec::new();
         let mut seconds = Vec::new();
@@ -236,7 +238,7 @@ mod tests {
     #[test]
     fn a_server_that_is_slow_without_a_queue_refuses_nothing() {
         let shedder = LoadShedder::default();
-        let mut now = Sim::new(0).now();
+        let mut now = Instant::now();
         for _ in 0..20 {
             // Sixty clients send 200 KiB each, and wait two seconds for the disk.
             let tickets = Vec::from_iter((0..60).map(|_| shedder.admit(50).unwrap()));

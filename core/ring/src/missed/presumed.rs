@@ -11,7 +11,7 @@ use std::{collections::BTreeSet, time::Instant};
 const HIDING_MIN: usize = 2;
 
 #[derive(Debug, Default)]
-pub(super) struct PresumedHolders {
+pub struct PresumedHolders {
     /// The last absence, until it is known that no member that is down hides a write from it.
     absence: Option<OpenAbsence>,
     /// Members that are down and may hold hints for this node in any range.
@@ -20,7 +20,7 @@ pub(super) struct PresumedHolders {
 
 impl PresumedHolders {
     /// Records an absence of this node. `resumed_at` is its end, if it was a stall.
-    pub(super) fn open_absence(&mut self, resumed_at: Option<Instant>) {
+    pub fn open_absence(&mut self, resumed_at: Option<Instant>) {
         let absence = self.absence.get_or_insert_default();
         absence.reported.clear();
         // Gossip from before the first of several stalls is outdated too.
@@ -28,12 +28,12 @@ impl PresumedHolders {
     }
 
     /// Records that the node has all writes from its absences.
-    pub(super) fn close_absence(&mut self) {
+    pub fn close_absence(&mut self) {
         self.absence = None;
     }
 
     /// Applies the reports of a round. Returns whether a member is no longer presumed to hold hints.
-    pub(super) fn apply(&mut self, reports: &Reports, down: &[DownMember]) -> bool {
+    pub fn apply(&mut self, reports: &Reports, down: &[DownMember]) -> bool {
         let Some(OpenAbsence { reported, resumed_at }) = &mut self.absence else { return false };
         reported.extend(reports.iter().filter(|(_, report)| report.is_some()).map(|(node, _)| *node));
 
@@ -53,11 +53,11 @@ impl PresumedHolders {
         has_dropped_one
     }
 
-    pub(super) fn retain_members(&mut self, members: &[NodeId]) {
+    pub fn retain_members(&mut self, members: &[NodeId]) {
         self.nodes.retain(|node| members.contains(node));
     }
 
-    pub(super) fn nodes(&self) -> &BTreeSet<NodeId> {
+    pub fn nodes(&self) -> &BTreeSet<NodeId> {
         &self.nodes
     }
 }
@@ -73,10 +73,10 @@ struct OpenAbsence {
 
 /// A member that is down.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct DownMember {
-    pub(crate) node: NodeId,
+pub struct DownMember {
+    pub node: NodeId,
     /// When this node saw it go down.
-    pub(crate) since: Option<Instant>,
+    pub since: Option<Instant>,
     /// Its last gossip named hints for this node, or no member that is up remembers any gossip of it.
-    pub(crate) may_keep_hints: bool,
+    pub may_keep_hints: bool,
 }

@@ -9,23 +9,23 @@
 use crate::ring::Arcs;
 
 #[derive(Debug, Default)]
-pub(super) struct PendingComparisons {
+pub struct PendingComparisons {
     /// The ranges that await a comparison after this node's own absence, or after a loss of hints.
-    pub(super) after_absence: PendingRanges,
+    pub after_absence: PendingRanges,
     /// The ranges that await a comparison after the restart of another owner.
-    pub(super) after_peer_restart: PendingRanges,
+    pub after_peer_restart: PendingRanges,
 }
 
 /// The numbers of events before a comparison began. The comparison says nothing about later ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ComparisonStart {
+pub struct ComparisonStart {
     absences: u64,
     peer_restarts: u64,
 }
 
 impl PendingComparisons {
     /// Begins a comparison, if one is due.
-    pub(super) fn begin(&self) -> Option<ComparisonStart> {
+    pub fn begin(&self) -> Option<ComparisonStart> {
         let is_due = !self.after_absence.ranges.is_empty() || !self.after_peer_restart.ranges.is_empty();
         is_due.then_some(ComparisonStart {
             absences: self.after_absence.events,
@@ -34,7 +34,7 @@ impl PendingComparisons {
     }
 
     /// Records a comparison with all other owners, in all ranges but `except`.
-    pub(super) fn finish(&mut self, start: ComparisonStart, except: Arcs) {
+    pub fn finish(&mut self, start: ComparisonStart, except: Arcs) {
         self.after_absence.finish(start.absences, except);
         self.after_peer_restart.finish(start.peer_restarts, except);
     }
@@ -42,13 +42,13 @@ impl PendingComparisons {
 
 /// The ranges that one kind of event has left uncompared, and the number of such events.
 #[derive(Debug, Default)]
-pub(super) struct PendingRanges {
-    pub(super) ranges: Arcs,
-    pub(super) events: u64,
+pub struct PendingRanges {
+    pub ranges: Arcs,
+    pub events: u64,
 }
 
 impl PendingRanges {
-    pub(super) fn add(&mut self, ranges: Arcs) {
+    pub fn add(&mut self, ranges: Arcs) {
         self.events += 1;
         self.ranges.add(ranges);
     }

@@ -13,13 +13,13 @@ use std::{
 
 /// A write that began while its coordinator considered this node down may leave a hint on a member that has already
 /// answered. The coordinator then answers last, and the second round finds that hint.
-pub(super) const ROUNDS: u8 = 2;
+pub const ROUNDS: u8 = 2;
 
 /// The reports of a round. `None` stands for a member that is up and did not respond.
-pub(super) type Reports = BTreeMap<NodeId, Option<HintReport>>;
+pub type Reports = BTreeMap<NodeId, Option<HintReport>>;
 
 #[derive(Debug)]
-pub(super) struct HintDiscovery {
+pub struct HintDiscovery {
     /// The remaining rounds in which all members must report their hints.
     rounds_due: u8,
     /// The ranges in which the node is possibly stale while rounds are due.
@@ -35,7 +35,7 @@ pub(super) struct HintDiscovery {
 }
 
 impl HintDiscovery {
-    pub(super) fn new(now: Instant, is_possibly_stale: bool) -> Self {
+    pub fn new(now: Instant, is_possibly_stale: bool) -> Self {
         Self {
             rounds_due: if is_possibly_stale { ROUNDS } else { 0 },
             scope: Arcs::ALL,
@@ -47,7 +47,7 @@ impl HintDiscovery {
     }
 
     /// Marks the node possibly stale in these ranges too, and starts the rounds again.
-    pub(super) fn restart(&mut self, ranges: Arcs, now: Instant) {
+    pub fn restart(&mut self, ranges: Arcs, now: Instant) {
         self.scope = self.stale_ranges();
         self.scope.add(ranges);
         self.generation += 1;
@@ -57,7 +57,7 @@ impl HintDiscovery {
 
     /// Applies the reports of a round. Returns whether a member has considered this node down since the last complete
     /// discovery.
-    pub(super) fn apply(&mut self, round: Round, reports: &Reports, now: Instant) -> bool {
+    pub fn apply(&mut self, round: Round, reports: &Reports, now: Instant) -> bool {
         let since_completion = now.saturating_duration_since(self.completed_at);
         let received = || reports.values().flatten();
         let was_down =
@@ -86,15 +86,15 @@ impl HintDiscovery {
         was_down
     }
 
-    pub(super) fn recall(&mut self, node: NodeId, hints: HintRanges) {
+    pub fn recall(&mut self, node: NodeId, hints: HintRanges) {
         self.hints.entry(node).or_insert(hints);
     }
 
-    pub(super) fn retain_members(&mut self, members: &[NodeId]) {
+    pub fn retain_members(&mut self, members: &[NodeId]) {
         self.hints.retain(|node, _| members.contains(node));
     }
 
-    pub(super) fn next_round(&self) -> Round {
+    pub fn next_round(&self) -> Round {
         Round {
             generation: self.generation,
             since: self.stale_since,
@@ -104,64 +104,64 @@ impl HintDiscovery {
     }
 
     /// Whether a round began after the node last became possibly stale.
-    pub(super) fn is_current(&self, round: Round) -> bool {
+    pub fn is_current(&self, round: Round) -> bool {
         round.generation == self.generation
     }
 
-    pub(super) fn is_possibly_stale(&self) -> bool {
+    pub fn is_possibly_stale(&self) -> bool {
         self.rounds_due > 0
     }
 
     /// Returns the ranges in which the node is possibly stale.
-    pub(super) fn stale_ranges(&self) -> Arcs {
+    pub fn stale_ranges(&self) -> Arcs {
         if self.is_possibly_stale() { self.scope } else { Arcs::NONE }
     }
 
-    pub(super) fn generation(&self) -> u64 {
+    pub fn generation(&self) -> u64 {
         self.generation
     }
 
-    pub(super) fn hints(&self) -> &BTreeMap<NodeId, HintRanges> {
+    pub fn hints(&self) -> &BTreeMap<NodeId, HintRanges> {
         &self.hints
     }
 }
 
 /// A round of hint discovery among the members that are up.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Round {
+pub struct Round {
     generation: u64,
     /// When the node last became possibly stale.
-    pub(crate) since: Instant,
+    pub since: Instant,
     /// The ranges in which the node is possibly stale.
-    pub(crate) scope: Arcs,
+    pub scope: Arcs,
     /// Only the possible hint holders of `scope` are asked, and the known ones.
-    pub(crate) is_partial: bool,
+    pub is_partial: bool,
 }
 
 impl Round {
     /// Whether the node has had no new reason for doubt since `earlier` began, so that its reports still count.
-    pub(crate) fn continues(self, earlier: Self) -> bool {
+    pub fn continues(self, earlier: Self) -> bool {
         self.generation == earlier.generation && self.scope == earlier.scope
     }
 }
 
 /// A member's report in a round.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct HintReport {
+pub struct HintReport {
     /// The ranges in which it holds hints for this node.
-    pub(crate) arcs: Arcs,
+    pub arcs: Arcs,
     /// The ranges in which one write may be hinted for several owners.
-    pub(crate) shared: Arcs,
+    pub shared: Arcs,
     /// It has writes in flight that began while it considered this node down.
-    pub(crate) is_writing: bool,
+    pub is_writing: bool,
     /// The time since it saw this node come back up, if it had considered it down.
-    pub(crate) up_for: Option<Duration>,
+    pub up_for: Option<Duration>,
 }
 
 /// The ranges in which a member holds hints for this node.
 #[derive(Debug, Clone, Copy)]
 pub struct HintRanges {
-    pub(crate) arcs: Arcs,
+    pub arcs: Arcs,
     /// The ranges in which the same writes may also be hinted for other owners.
-    pub(crate) shared: Arcs,
+    pub shared: Arcs,
 }
