@@ -69,6 +69,11 @@ impl Router<'_> {
         let mut route = Route::new(rules);
         let mut last = None;
         loop {
+            // An error in finding further candidates must not replace that of the last attempt.
+            if route.has_failed() {
+                return Err(request.failure(last, route.may_have_run()));
+            }
+
             let candidates = match request.candidates() {
                 Ok(candidates) => candidates,
                 Err(error) => return Err(request.failure(Some(error), route.may_have_run())),

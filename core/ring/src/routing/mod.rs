@@ -304,6 +304,12 @@ impl Route {
         self.phase = if rejection == Rejection::Busy { Phase::Hedging } else { Phase::Choosing };
     }
 
+    /// Whether the last rejection allows no further attempt.
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        matches!(self.phase, Phase::Failed)
+    }
+
     /// Whether a node may have run the request. A later refusal does not undo that.
     #[must_use]
     pub fn may_have_run(&self) -> bool {
