@@ -451,7 +451,7 @@ impl Asking<'_> {
             let target = Target::new(self.service, spec.at, self.n, self.until);
             register::read_raw(self.shared, &target).await?
         } else {
-            read::read(self.shared, topology, spec).await?
+            self.read_listed(topology, spec).await?
         };
         let entries = self.shared.master.services[found.service].entries.as_ref().zip(found.item);
         let Some(((entries_of, _), item)) = entries else { return Ok(false) };
@@ -461,6 +461,27 @@ impl Asking<'_> {
             entries.remove_shadowed();
         }
         Ok(entries.has(&self.query.field, term, now_ms))
+    }
+
+    /// Reads a row that an owner has listed. A quorum can lack it if that owner was cut off, and has acknowledged it alone.
+    async fn read_listed(
+        &self,
+        topology: &Arc<Topology>,
+        spec: ReadSpec,
+    ) -> Result<read::RawFound, RequestError> {
+        let of_any_owner = ReadSpec {
+            at: spec.at.clone(),
+            quorum: Quorum { need: 1, durable: 1, ..spec.quorum },
+            rule: ReadRule { notfound_ok: false, ..spec.rule },
+            ..spec
+        };
+        let has_asked_all = spec.quorum.need == self.n;
+
+        let found = read::read(self.shared, topology, spec).await?;
+        if found.item.is_some() || has_asked_all {
+            return Ok(found);
+        }
+        read::read(self.shared, topology, of_any_owner).await
     }
 }
 
