@@ -175,26 +175,43 @@ impl Store {
         conditions: Conditions,
         request: Option<u64>,
     ) -> Result<PutGuard, Error> {
-        let id = self.new_upload_id();
-        let open =
-            Change::Open { id, attributes: Attributes::default(), conditions: Some(conditions), request };
-        self.open_guarded(head, id, open.into()).await
+        let open = |id| {
+            let conditions = Some(conditions.clone());
+            Change::Open { id, attributes: Attributes::default(), conditions, request }.into()
+        };
+
+        // If the head's coordinator was lost, the guard aborts the first upload, and another is safe to open.
+        let first = self.new_upload_id();
+        match self.try_open(head, first, open(first)).await {
+            Err(Error::Unknown) => {
+                let second = self.new_upload_id();
+                self.open_guarded(head, second, open(second)).await
+            }
+            opened => opened,
+        }
     }
 
     /// Sends the command that opens the upload `id`.
-    #[boxed]
     pub(crate) async fn open_guarded(
         &self,
         head: &HeadKey,
         id: UploadId,
         open: Command,
     ) -> Result<PutGuard, Error> {
-        let mut guard = PutGuard { store: self.clone(), head: head.clone(), upload: id, is_closed: false };
-        match self.execute(head, open, Context::default()).await {
-            Ok(_) => Ok(guard),
+        match self.try_open(head, id, open).await {
             Err(Error::Unknown) => {
                 Err(Error::Unavailable("the upload could not be opened: try again".into()))
             }
+            opened => opened,
+        }
+    }
+
+    #[boxed]
+    async fn try_open(&self, head: &HeadKey, id: UploadId, open: Command) -> Result<PutGuard, Error> {
+        let mut guard = PutGuard { store: self.clone(), head: head.clone(), upload: id, is_closed: false };
+        match self.execute(head, open, Context::default()).await {
+            Ok(_) => Ok(guard),
+            Err(Error::Unknown) => Err(Error::Unknown),
             Err(error) => {
                 guard.disarm();
                 Err(error)
