@@ -431,6 +431,12 @@ pub async fn serve(
         arrival,
         received: None,
     };
+    // A node that has just returned may not see the other owners yet. Its missed quorum would be final, unlike this refusal.
+    let may_lack_owners = !retry && spec.quorum.owners > 1 && shared.handoff.missed_writes.is_unsure();
+    if may_lack_owners && refuse_if_unsatisfiable(&shared, &topology, &spec).is_err() {
+        return reply.fail(FailureCode::NotReady);
+    }
+
     let is_misrouted =
         spec.by_first_owner && coordinators(&shared, &topology, &spec).first() != Some(&shared.me);
     let outcome = match is_misrouted {

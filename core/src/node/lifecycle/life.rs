@@ -267,6 +267,7 @@ impl Node {
         self.shared.peers.gossip_due.notify_one();
         let served = async {
             self.meet(&topology, needed).await;
+            self.announce_service().await;
             self.enter(NodeState::Serving);
             tracing::info!(node = %self.shared.me, name = self.name, epoch = %topology.epoch, "the node serves");
             pending().await
@@ -353,6 +354,14 @@ impl Node {
         if !are_enough {
             tracing::warn!(node = %self.shared.me, "too few members answer: serving without them");
         }
+    }
+
+    /// Tells the peers that this node serves. One that has its earlier facts would count it as down until further gossip.
+    async fn announce_service(&self) {
+        let mut peers = Vec::from_iter(self.shared.peers().keys().copied());
+        // New connections would slow the start of a large cluster.
+        peers.retain(|peer| self.shared.transport.is_direct(*peer));
+        self.announce(peers).await;
     }
 
     /// Continues the rollback and stale replica checks while the node serves. Returns the reason if its data proves

@@ -54,7 +54,7 @@ impl Node {
     }
 
     /// Pushes this node's facts to those of `peers` that are up, and returns the ones that have acknowledged them.
-    async fn announce(&self, mut peers: Vec<NodeId>) -> Vec<NodeId> {
+    pub(super) async fn announce(&self, mut peers: Vec<NodeId>) -> Vec<NodeId> {
         let statuses = self.shared.peers();
         peers.retain(|peer| statuses.get(peer).is_some_and(|status| status.up));
         if peers.is_empty() {

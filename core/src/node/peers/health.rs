@@ -354,6 +354,7 @@ impl Machines {
         {
             // Peers that marked this node down have accepted writes without it.
             shared.handoff.missed_writes.doubt(now);
+            shared.registers.forget_ballots();
         }
         wanted
     }

@@ -6,7 +6,10 @@ use std::{
     hash::BuildHasher as _,
     sync::{
         OnceLock,
-        atomic::{AtomicU64, Ordering::SeqCst},
+        atomic::{
+            AtomicU64,
+            Ordering::{Relaxed, SeqCst},
+        },
     },
 };
 
@@ -65,6 +68,12 @@ impl Ballots {
         let step =
             ballot.step.checked_add(1).filter(|_| is_kept && ballot.round > cached.preempted.load(SeqCst))?;
         Some(Ballot { step, ..ballot })
+    }
+
+    /// Drops all kept ballots.
+    pub(super) fn forget(&self) {
+        let ballots = self.cache.get().into_iter().flatten();
+        ballots.for_each(|cached| cached.digest.store(0, Relaxed));
     }
 
     fn cached(&self, at: &RowKey) -> &CachedBallot {

@@ -34,6 +34,14 @@ pub struct RegisterState {
 }
 
 impl RegisterState {
+    /// Makes the next write of each key begin with phase 1, because others may have written while this node was away.
+    ///
+    /// This node alone would accept the next step of its old ballot. After many writes of others, the key's history is too
+    /// short to show that this step was never chosen, and the write's outcome would be unknown.
+    pub fn forget_ballots(&self) {
+        self.ballots.forget();
+    }
+
     pub fn new(proposer: u64, intents: Box<dyn IntentResolver>) -> Self {
         Self {
             ballots: Ballots::new(proposer),
