@@ -204,8 +204,8 @@ impl Coordinator {
             }
 
             let pause_max = backoff.next_pause();
-            let is_last =
-                !may_retry(&error) || self.suspects_crash || env.now() + pause_max >= self.give_up_at;
+            let is_futile = !may_retry(&error) || self.suspects_crash || self.has_lost_key();
+            let is_last = is_futile || env.now() + pause_max >= self.give_up_at;
             // A retry does not wait for a record that has just been unavailable.
             self.abort(is_last || !matches!(error, TransactionError::Register(_))).await;
             if is_last {

@@ -80,6 +80,8 @@ struct Tried {
     n_vals: BTreeSet<u8>,
     /// The lowest of those that the last failure has affected.
     failed_n: Option<u8>,
+    /// The last attempt has failed because too few owners are up.
+    lacks_owners: bool,
     unfit: Unfit,
     /// The timeout for one owner while another could answer instead.
     patience: Duration,
@@ -265,6 +267,7 @@ impl Scan {
         let mut tried = Tried {
             n_vals: self.plan.n_vals.clone(),
             failed_n: None,
+            lacks_owners: false,
             unfit: Unfit::new(),
             patience: PATIENCE,
             store_failure: None,
@@ -292,6 +295,9 @@ impl Scan {
                     self.follow(partition, ver).await
                         && (!Arc::ptr_eq(&self.topology(), &topology) || env.now() < passes_by)
                 }
+                None if std::mem::take(&mut tried.lacks_owners) => {
+                    !self.is_outage_old() && env.now() < passes_by
+                }
                 None => may_pass(&failure) && env.now() < passes_by,
             };
             if !goes_on {
@@ -303,6 +309,12 @@ impl Scan {
             }
             env.sleep(LOOK_AGAIN).await;
         }
+    }
+
+    /// Whether members are down, and each for longer than a scan would wait for it.
+    fn is_outage_old(&self) -> bool {
+        let latest = self.shared.peers().values().filter_map(|peer| peer.down_since).max();
+        latest.is_some_and(|since| since + PASSING_MAX < self.shared.env.now())
     }
 
     /// Waits for a newer topology, and returns whether it has arrived.
@@ -363,6 +375,7 @@ impl Scan {
         cover.map_err(|why| {
             tried.unfit.clear();
             tried.failed_n = Some(n);
+            tried.lacks_owners = why.code == FailureCode::NotServing;
             tried.store_failure.take().unwrap_or(why)
         })
     }

@@ -1,8 +1,8 @@
 //! Reads soon after an owner has returned, when it may still lack writes.
 
-use crate::kv::harness::{Nodes, bucket, with_nodes};
+use crate::kv::harness::{Nodes, all, bucket, with_nodes};
 use futures_util::future::join_all;
-use rondel_kv::{Client, Content, GetOptions, Need, PutOptions, QueryOptions};
+use rondel_kv::{Client, Content, GetOptions, ListOptions, Need, PutOptions, QueryOptions};
 use std::time::Duration;
 
 const KEYS: u32 = 40;
@@ -194,6 +194,21 @@ fn a_query_does_not_wait_until_a_dead_member_is_marked_down() {
             assert!(took <= REQUEST_MAX, "{took:?} of simulated time with {members} members");
         });
     }
+}
+
+#[test]
+fn a_listing_fails_at_once_if_its_owners_have_long_been_down() {
+    with_nodes(8, 3, async |nodes| {
+        let client = nodes.client(0).await;
+        nodes.kill(1);
+        nodes.kill(2);
+        nodes.control().sleep(DETECTED).await;
+
+        let began = nodes.control().elapsed();
+        all(client.list_keys(&bucket(), ListOptions::default())).await.unwrap_err();
+        let took = nodes.control().elapsed() - began;
+        assert!(took <= REQUEST_MAX, "{took:?} of simulated time");
+    });
 }
 
 /// Node 0 acknowledges writes alone, with hints for both others. The hints of the dead node are for node 1 only.

@@ -161,7 +161,7 @@ fn needs_hung_disk(shared: &Shared, topology: &Topology, target: &Target) -> boo
 }
 
 /// Whether half of a register's owners have been down for longer than a request would wait for them.
-fn has_long_lacked_majority(shared: &Shared, topology: &Topology, target: &Target) -> bool {
+pub fn has_long_lacked_majority(shared: &Shared, topology: &Topology, target: &Target) -> bool {
     let now = shared.env.now();
     let peers = shared.peers();
     let is_long_down = |peer: &PeerStatus| peer.down_since.is_some_and(|since| since + MAJORITY_WAIT < now);
