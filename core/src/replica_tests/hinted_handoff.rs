@@ -203,7 +203,7 @@ fn hints_that_a_query_asks_about_do_not_wait_for_the_periodic_walk() {
         for number in 0..4 {
             StandIn::of(&shared).take(number).await;
             assert!(crate::request::missed::ask_all(&shared, &shared.topology().unwrap()).await.is_ok());
-            sim.sleep(2 * AWAITED_WALK_PERIOD).await;
+            sim.sleep(AWAITED_WALK_PERIOD / 4).await;
             assert!(shared.handoff.hints.is_empty(), "round {number}");
         }
     });

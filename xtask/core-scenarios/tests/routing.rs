@@ -48,7 +48,7 @@ impl Register for Flag {
 
 fn run(nodes: u32, scenario: impl AsyncFnOnce(&TestCluster)) {
     let sim = Sim::new(1);
-    let application = |node: Builder| node.table::<Visits>(Durable).register::<Flag>();
+    let application = |node: Builder| node.table::<Visits>(Durable).register::<Flag>().transactions();
     let cluster = TestCluster::new(&sim, Shape::of(nodes), application);
     sim.run_until(async {
         cluster.form().await;
@@ -113,6 +113,54 @@ fn a_write_to_a_register_avoids_a_coordinator_that_has_just_failed() {
 }
 
 #[test]
+fn writes_to_a_busy_register_succeed_when_its_coordinator_returns_from_a_cut() {
+    run(3, async |cluster| {
+        let owners = cluster.owners_of(Flag::position(KEY.as_bytes()));
+        let flags = cluster.node(owners[2]).await.registers::<Flag>();
+        let write_for_twelve_seconds = async || {
+            for _ in 0..120 {
+                cluster.control().sleep(Duration::from_millis(100)).await;
+                flags.set(KEY, &Flag {}).await.unwrap();
+            }
+        };
+
+        cluster.isolate(owners[0]);
+        write_for_twelve_seconds().await;
+        cluster.heal();
+        write_for_twelve_seconds().await;
+    });
+}
+
+#[test]
+fn a_read_leaves_a_silent_replica_that_used_to_be_slow() {
+    run(5, async |cluster| {
+        let position = position_of(&[KEY.as_bytes()]);
+        let entry = cluster.outsiders_of(position)[0];
+        let owners = cluster.owners_of(position);
+        let set_delay = |one_way| {
+            let link = Link { latency_min: one_way, latency_max: one_way, ..Link::perfect() };
+            owners.iter().for_each(|owner| cluster.control().net().set_link(entry, *owner, link.clone()));
+        };
+        let visits = cluster.node(entry).await.table::<Visits>();
+        visits.visit(KEY).await.unwrap();
+
+        set_delay(Duration::from_millis(350));
+        for _ in 0..40 {
+            visits.by(KEY).await.unwrap();
+        }
+        set_delay(Duration::from_millis(1));
+        visits.by(KEY).options(Options { need: Need::All, ..Options::default() }).await.unwrap();
+
+        for owner in owners.iter().copied() {
+            cluster.pause(owner);
+            prompt(cluster, visits.by(KEY)).await.unwrap();
+            cluster.resume(owner);
+            cluster.control().sleep(Duration::from_secs(10)).await;
+        }
+    });
+}
+
+#[test]
 fn a_distant_coordinator_is_not_taken_for_a_failed_one() {
     run(5, async |cluster| {
         let position = position_of(&[KEY.as_bytes()]);
@@ -145,6 +193,21 @@ fn a_missed_quorum_names_the_members() {
             visits.by(KEY).options(Options { owners: Need::All, ..Options::default() }).await.unwrap_err();
 
         assert!(error.to_string().contains("on node-2"), "{error}");
+    });
+}
+
+#[test]
+fn a_transaction_fails_at_once_if_its_owners_have_long_been_down() {
+    run(3, async |cluster| {
+        let node = cluster.node(0).await;
+        node.enable_transactions().await.unwrap();
+        cluster.kill(1);
+        cluster.kill(2);
+        cluster.control().sleep(Duration::from_secs(20)).await;
+
+        let mut transaction = node.transaction();
+        transaction.set(&node.registers::<Flag>(), KEY, &Flag {});
+        prompt(cluster, transaction.commit()).await.unwrap_err();
     });
 }
 

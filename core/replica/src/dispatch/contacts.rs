@@ -81,6 +81,15 @@ impl Shared {
         None
     }
 
+    /// Probes a peer that has not just answered. Returns when to look whether it is silent.
+    pub(crate) fn probe_unless_fresh(self: &Arc<Self>, peer: NodeId, service: usize) -> Instant {
+        let now = self.env.now();
+        if peer != self.me && !self.peers.contacts.with(peer).is_fresh(now) {
+            self.probe(peer, service);
+        }
+        self.peers.contacts.with(peer).look_again_at(now, self.env.lag().slowdown())
+    }
+
     /// Records a peer's reply to a request that was sent at `sent`, and not through [`Shared::send`].
     pub fn note_reply(&self, peer: NodeId, sent: Instant) {
         self.peers.contacts.answered(peer, sent, self.env.now());

@@ -42,7 +42,7 @@ use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
 /// Pause between walks while hints or stray replicas are left.
 const WALK_PERIOD: Duration = Duration::from_secs(5);
-/// Pause between walks while requests wait. Without it, queries would flood an owner that refuses its hints.
+/// Pause after a walk that has left hints, while requests wait. Without it, queries would flood an owner that refuses its hints.
 pub const AWAITED_WALK_PERIOD: Duration = Duration::from_secs(1);
 /// Pause between walks when no hints are known. These walks only catch unnoticed leftovers.
 pub const IDLE_WALK_PERIOD: Duration = Duration::from_secs(60);
@@ -77,7 +77,7 @@ pub async fn run(shared: Arc<Shared>) {
 /// down, so it never triggers a walk by coming up.
 async fn rest(shared: &Arc<Shared>, left: bool) {
     let idle_until = shared.env.now() + if left { WALK_PERIOD } else { IDLE_WALK_PERIOD };
-    let earliest = shared.env.now() + AWAITED_WALK_PERIOD;
+    let earliest = shared.env.now() + if left { AWAITED_WALK_PERIOD } else { Duration::ZERO };
     let mut awaited = pin!(async {
         shared.handoff.hints_awaited.notified().await;
         shared.env.sleep_until(earliest).await;

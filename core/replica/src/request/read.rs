@@ -206,6 +206,8 @@ struct ReplicaRequest {
     node: NodeId,
     owned: u16,
     at: Instant,
+    /// The earliest time for the next probe of the replica.
+    probe_at: Instant,
     /// A response with the full item is pending.
     item_due: bool,
     state: ReplicaState,
@@ -584,6 +586,7 @@ impl ReplicaRequest {
             node,
             owned,
             at,
+            probe_at: at,
             item_due: false,
             state: ReplicaState::Waiting,
             hedged: false,

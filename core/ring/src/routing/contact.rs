@@ -22,7 +22,7 @@ pub struct Contact {
     is_probing: bool,
     /// The shortest round trip on the connection.
     shortest_round_trip: Duration,
-    /// How long the last two answered probes took.
+    /// How long the last two answered probes took, or a later request if that was faster.
     probe_times: [Duration; 2],
 }
 
@@ -31,6 +31,8 @@ impl Contact {
     pub fn answered(&mut self, sent: Instant, now: Instant) {
         self.confirmed_at = self.confirmed_at.max(Some(sent));
         self.heard_at = Some(now);
+        // The path may have become shorter since the last probes.
+        self.probe_times = self.probe_times.map(|time| time.min(now.saturating_duration_since(sent)));
         self.probed_since.take_if(|since| *since <= sent);
     }
 

@@ -1,5 +1,5 @@
 use super::{
-    Attempt, AttemptWatch, Rejection, Repetition, Route, RouteRules, RouteStep,
+    Attempt, AttemptWatch, Contact, Rejection, Repetition, Route, RouteRules, RouteStep,
     model::{ME, ModelNode, PEERS},
 };
 use rondel_proto::id::NodeId;
@@ -119,4 +119,23 @@ fn a_request_that_this_node_runs_needs_no_probe() {
     let sent = attempts(&mut node, rules, &[ME, PEERS[0]], &[]);
 
     assert_eq!((sent.len(), node.probes_sent), (1, 0));
+}
+
+#[test]
+fn a_fast_reply_ends_the_patience_that_slow_probes_have_earned() {
+    let node = ModelNode::healthy();
+    let at = |ms| node.at(ms);
+    let mut contact = Contact::default();
+    for sent_ms in [0, 100] {
+        contact.begin_probe(at(sent_ms), None);
+        contact.end_probe(at(sent_ms), at(sent_ms + 80), true);
+    }
+    let is_silent_after_200_ms = |mut contact: Contact| {
+        contact.begin_probe(at(1_000), None);
+        contact.is_silent(at(1_200), 1)
+    };
+    assert!(!is_silent_after_200_ms(contact));
+
+    contact.answered(at(500), at(502));
+    assert!(is_silent_after_200_ms(contact));
 }

@@ -4,7 +4,7 @@
 //! hint holder needs to be consulted. After anything else, a `Reading` takes over the requests and their responses.
 //! So the rules for absent, stale, slow and failed replicas stay in one place (docs/internals/replication.md).
 
-use super::{Incoming, RawFound, ReadSpec, Reading, ReplicaRequest, rank_of};
+use super::{Incoming, RawFound, ReadSpec, Reading, ReplicaRequest, hedge::PROBE_EVERY, rank_of};
 use crate::{
     dispatch::{Inbox, Reach, Shared},
     quorum::{Achieved, Quorum},
@@ -66,7 +66,8 @@ impl FastRead {
         let delay =
             self.owners.iter().map(|(node, _)| shared.read_score(*node, spec.service).hedge_delay()).min()?;
         let responses = self.answers.until(|answers| inspect(answers, self.owners.len()));
-        let responses = shared.env.timeout_at(spec.deadline.min(self.sent_at + delay), responses).await;
+        let responses =
+            shared.env.timeout_at(spec.deadline.min(self.sent_at + delay.min(PROBE_EVERY)), responses).await;
         let Ok(Responses::Regular { item, of_others }) = responses else { return None };
         let digest = (shared.master.services[spec.service].digest)(&spec.at.key, &item).ok()?;
         if of_others.is_some_and(|theirs| theirs != digest) || self.has_hint_holders(shared) {
