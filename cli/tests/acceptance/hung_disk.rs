@@ -27,8 +27,7 @@ fn requests_succeed_while_each_file_that_a_node_writes_hangs() {
     let dev = Dev::in_environment(3, &["node.workers=1", &audit], files.environment());
     let process = dev.pid("node2").unwrap();
     let admin = dev.address("node2", "admin");
-    let mut client =
-        ClientOfNode { http: Http::connect(&dev.address("node2", "http")), admin: &admin, keys: 0 };
+    let mut client = ClientOfNode { http: &dev.address("node2", "http"), admin: &admin, keys: 0 };
 
     rondel(["search", "create", "index", "--admin", &admin]).ok();
     rondel(["search", "attach", "index", "b", "--admin", &admin]).ok();
@@ -59,7 +58,7 @@ fn requests_succeed_while_each_file_that_a_node_writes_hangs() {
 }
 
 struct ClientOfNode<'a> {
-    http: Http,
+    http: &'a str,
     admin: &'a str,
     keys: u32,
 }
@@ -69,9 +68,10 @@ impl ClientOfNode<'_> {
     fn use_node(&mut self) {
         self.keys += 1;
         let path = format!("/buckets/b/keys/{}", self.keys);
-        let put = self.http.put(&path, &[], "value");
+        // An impaired node closes connections.
+        let put = Http::connect(self.http).put(&path, &[], "value");
         assert_eq!(put.status, 204, "{}", put.text());
-        assert_eq!(self.http.get(&path).text(), "value");
+        assert_eq!(Http::connect(self.http).get(&path).text(), "value");
 
         assert_eq!(Http::connect(self.admin).get("/v1/status").status, 200);
     }

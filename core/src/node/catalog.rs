@@ -39,7 +39,7 @@ impl Operator<'_> {
         if sets.is_empty() {
             return Ok(());
         }
-        let state = self.0.consensus.driver.state().await;
+        let state = self.0.consensus.driver.state();
 
         let seen = sets
             .iter()
@@ -57,7 +57,7 @@ impl Cluster {
     /// Returns the encoded size of the cluster state, without its bounded list of recent change ids.
     #[cfg(feature = "testing")]
     pub async fn state_bytes(&self) -> u64 {
-        let state = self.0.consensus.driver.state().await;
+        let state = self.0.consensus.driver.state();
         rondel_proto::Wire::encode(&DecidedState {
             recent_changes: Vec::new(),
             ..DecidedState::clone(&state)

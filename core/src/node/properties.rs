@@ -122,7 +122,7 @@ impl Properties {
     /// # Errors
     /// [`ChangeError`].
     pub async fn raise_replicas(&self, n_val: u8) -> Result<(), ChangeError> {
-        let state = self.node.consensus.driver.state().await;
+        let state = self.node.consensus.driver.state();
         if !has_too_few_slots(&state, n_val) {
             return Ok(());
         }
@@ -167,13 +167,13 @@ impl Properties {
         let is_in_use = |set: &&PropertySet| !(self.is_draft)(name, set);
         let name = full_name(self.service, name);
         for _ in 0..TRIES_MAX {
-            let state = self.node.consensus.driver.state().await;
+            let state = self.node.consensus.driver.state();
             let held = state.properties(&name).filter(|set| !set.is_removed());
             let wanted = to(held)?.map(|set| PropertySet { name: name.clone(), ..set });
             if wanted.as_ref() == held {
                 // On an outdated state, the change could pass for one that is already made.
                 self.node.confirm_state().await?;
-                let confirmed = self.node.consensus.driver.state().await;
+                let confirmed = self.node.consensus.driver.state();
                 if confirmed.properties(&name) == state.properties(&name) {
                     return Ok(());
                 }

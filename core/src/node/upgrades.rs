@@ -99,7 +99,7 @@ impl Operator<'_> {
     #[doc(alias = "schema version")]
     pub async fn use_new_layouts(self) -> Result<(), ChangeError> {
         let node = self.0;
-        let since = node.consensus.driver.state().await.epoch;
+        let since = node.consensus.driver.state().epoch;
         let Some(topology) = node.shared.topology() else {
             return Err(ChangeError::Refused("the cluster has not been formed yet".to_owned()));
         };
@@ -108,7 +108,7 @@ impl Operator<'_> {
             node.use_layout(service).await?;
         }
         // Otherwise the data directories keep listing the earlier versions, for earlier releases.
-        if !self.upgrades().is_empty() && node.consensus.driver.state().await.format < FORMAT_OF_LAYOUTS {
+        if !self.upgrades().is_empty() && node.consensus.driver.state().format < FORMAT_OF_LAYOUTS {
             self.exclude_earlier_releases().await?;
         }
         node.until_known(since).await;
@@ -217,7 +217,7 @@ impl Node {
 
     /// Commits this build's schema version of a service, provided that the membership has not changed since the check.
     async fn use_layout(self: &Arc<Self>, service: usize) -> Result<(), ChangeError> {
-        let state = self.consensus.driver.state().await;
+        let state = self.consensus.driver.state();
         let of = &self.shared.master.services[service];
         let versioned = of.versioned_type();
         let change = UseLayout {
@@ -269,7 +269,7 @@ impl Node {
                     Err(_) => continue,
                 }
                 // An earlier release can't open a data directory whose list of schema versions was pruned.
-                if of.is_durable() && self.consensus.driver.state().await.format < FORMAT_OF_LAYOUTS {
+                if of.is_durable() && self.consensus.driver.state().format < FORMAT_OF_LAYOUTS {
                     continue;
                 }
                 if of.is_durable()

@@ -134,7 +134,7 @@ impl Cluster {
             return;
         }
 
-        let state = self.0.consensus.driver.state().await;
+        let state = self.0.consensus.driver.state();
         let inputs = RebalancingInputs {
             members: state.topology.members.clone(),
             plan: state.plan().map(|plan| plan.id),
@@ -183,7 +183,7 @@ impl Cluster {
 
     async fn current_state(&self) -> Result<Arc<DecidedState>, AutomationError> {
         match self.catch_up().await {
-            true => Ok(self.0.consensus.driver.state().await),
+            true => Ok(self.0.consensus.driver.state()),
             false => Err(AutomationError::Outdated),
         }
     }

@@ -100,7 +100,7 @@ impl Operator<'_> {
     #[boxed]
     pub async fn may_stop(self, node: NodeId) -> Result<(), UnsafeStopError> {
         let is_current = self.cluster().catch_up().await;
-        let state = self.0.consensus.driver.state().await;
+        let state = self.0.consensus.driver.state();
         if !state.is_formed() {
             return Err(UnsafeStopError::NotYet(vec!["the cluster has not formed yet".to_owned()]));
         }

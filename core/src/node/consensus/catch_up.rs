@@ -57,7 +57,7 @@ impl Node {
         let began = env.now();
         while !Cluster(self.clone()).catch_up().await {
             let waited = env.now() - began;
-            let lost = self.voters_lost(&*self.consensus.driver.state().await);
+            let lost = self.voters_lost(&self.consensus.driver.state());
             if waited >= CHANGE_MAX || waited >= HOPELESS_AFTER && !lost.is_empty() {
                 return Err(given_up(&lost, true));
             }
@@ -67,7 +67,7 @@ impl Node {
     }
 
     async fn pull_from_voters(self: &Arc<Self>) -> bool {
-        let state = self.consensus.driver.state().await;
+        let state = self.consensus.driver.state();
         let (sender, mut answers) = mpsc::unbounded_channel();
         for voter in state.voters.iter().map(|voter| voter.node) {
             let node = self.clone();

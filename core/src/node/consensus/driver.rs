@@ -38,6 +38,8 @@ pub(super) const HOPELESS_AFTER: Duration = Duration::from_secs(3);
 
 pub(crate) struct ConsensusDriver {
     driver: AsyncMutex<Driver>,
+    /// The last state that is durable. Its readers must not wait for `driver`, which is locked during each write.
+    state: Mutex<Arc<DecidedState>>,
     waiting: Mutex<BTreeMap<ChangeId, oneshot::Sender<Result<(), ChangeError>>>>,
     rng: Mutex<Rng>,
 }
@@ -67,14 +69,15 @@ impl ConsensusDriver {
     pub(crate) fn new(replica: Replica, file: DecidedFile, rng: Rng) -> Self {
         let (file, persisted) = (Arc::new(Mutex::new(file)), replica.state().epoch);
         Self {
+            state: Mutex::new(replica.state().clone()),
             driver: AsyncMutex::new(Driver { replica, file, persisted, ended: false }),
             waiting: Mutex::default(),
             rng: Mutex::new(rng),
         }
     }
 
-    pub(crate) async fn state(&self) -> Arc<DecidedState> {
-        self.driver.lock().await.replica.state().clone()
+    pub(crate) fn state(&self) -> Arc<DecidedState> {
+        self.state.lock().clone()
     }
 
     /// Locks the driver for a step in which the replica may vote.
@@ -153,7 +156,7 @@ impl ConsensusDriver {
         wanted: AnyProposal,
         patience: Duration,
     ) -> Result<(), ChangeError> {
-        if node.consensus.safeguards.current().fork_in(self.state().await.lineage).is_some() {
+        if node.consensus.safeguards.current().fork_in(self.state().lineage).is_some() {
             return Err(ChangeError::Refused(FORKED.to_owned()));
         }
         node.until_checked().await;
@@ -225,7 +228,7 @@ impl ConsensusDriver {
 
     /// Starts a new lineage from this node's state. Until [`ConsensusDriver::announce`], only this node's votes follow it.
     pub(crate) async fn adopt(&self, node: &Arc<Node>, recovery: &Recovery) -> Result<(), ChangeError> {
-        let own = self.state().await;
+        let own = self.state();
         let state = own.recovered(recovery).map_err(|why| ChangeError::Refused(why.to_string()))?;
         self.replace(node, &own, state).await
     }
@@ -255,6 +258,7 @@ impl ConsensusDriver {
         let persisted = self.carry_out(node, &mut driver, persist).await;
         persisted.map_err(|error| ChangeError::Undecided(error.to_string()))?;
         driver.replica = Replica::new(record, node.shared.env.random_u64());
+        *self.state.lock() = driver.replica.state().clone();
         Ok(())
     }
 
@@ -345,7 +349,10 @@ impl ConsensusDriver {
 
     fn report(&self, node: &Arc<Node>, driver: &Driver, report: Report) {
         match report {
-            Report::Learnt(_) => node.learnt(driver.replica.state(), driver.replica.root()),
+            Report::Learnt(_) => {
+                *self.state.lock() = driver.replica.state().clone();
+                node.learnt(driver.replica.state(), driver.replica.root());
+            }
             Report::Decided { change, epoch } => {
                 let before = Epoch(epoch.0.saturating_sub(1));
                 node.spread(driver.replica.state(), driver.replica.news(before));

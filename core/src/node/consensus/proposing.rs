@@ -114,7 +114,7 @@ impl Node {
         id: ChangeId,
         deltas: Vec<AnyDelta>,
     ) -> Result<(), ChangeError> {
-        let state = self.consensus.driver.state().await;
+        let state = self.consensus.driver.state();
         let mut voters: Vec<NodeId> = state.voters.iter().map(|voter| voter.node).collect();
         voters.sort_unstable();
         let (peers, mut silent) = (self.shared.peers(), Vec::new());
@@ -129,7 +129,7 @@ impl Node {
             match self.ask_within(voter, &propose, VOTER_PATIENCE).await {
                 Ok(Proposed::Done) => {
                     // The caller must be able to read its own change.
-                    if !self.consensus.driver.state().await.has_change(id) {
+                    if !self.consensus.driver.state().has_change(id) {
                         self.consensus.driver.pull(self, voter).await;
                     }
                     return Ok(());
@@ -183,7 +183,7 @@ impl Node {
         id: ChangeId,
         mut deltas: Vec<AnyDelta>,
     ) -> Result<(), ChangeError> {
-        let state = self.consensus.driver.state().await;
+        let state = self.consensus.driver.state();
         if state.has_change(id) {
             return Ok(());
         }
@@ -215,7 +215,7 @@ impl Node {
     /// Raises the state's format, which excludes the releases that can't read it.
     #[boxed]
     pub(crate) async fn raise_format(self: &Arc<Self>, format: u32) -> Result<(), ChangeError> {
-        let state = self.consensus.driver.state().await;
+        let state = self.consensus.driver.state();
         if state.format >= format {
             return Ok(());
         }
@@ -223,7 +223,7 @@ impl Node {
         let id = ChangeId(self.shared.env.random_u128());
         let raised = self.propose(id, vec![Delta::RaiseFormat(format).into()]).await;
         // Another member may have raised it meanwhile.
-        if self.consensus.driver.state().await.format >= format { Ok(()) } else { raised }
+        if self.consensus.driver.state().format >= format { Ok(()) } else { raised }
     }
 
     /// Checks that all members support `format`, and waits briefly for new members to report theirs.
@@ -299,7 +299,7 @@ impl Node {
             {
                 steps.extend(more);
             }
-            let fitting = self.consensus.driver.state().await.fitting(&steps);
+            let fitting = self.consensus.driver.state().fitting(&steps);
             if fitting.is_empty() {
                 continue;
             }
@@ -339,7 +339,7 @@ impl Node {
         let mut away_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
         loop {
             self.shared.env.sleep_to_tick(VOTERS_EVERY).await;
-            let state = self.consensus.driver.state().await;
+            let state = self.consensus.driver.state();
             let now = self.shared.env.now();
             let (peers, facts) = (self.shared.peers(), self.health.facts());
             let here = |node: &NodeId| *node == self.shared.me || peers.get(node).is_some_and(|peer| peer.up);
@@ -384,7 +384,7 @@ impl Node {
 
     /// Whether this node is the one that proposes cluster-wide maintenance changes.
     pub(crate) async fn decides_for_others(&self) -> bool {
-        let state = self.consensus.driver.state().await;
+        let state = self.consensus.driver.state();
         let peers = self.shared.peers();
         let here = |node: &NodeId| *node == self.shared.me || peers.get(node).is_some_and(|peer| peer.up);
         self.looks_after_voters(&state, here)

@@ -71,11 +71,11 @@ impl Operator<'_> {
 
 impl Node {
     async fn recover(self: &Arc<Self>) -> Result<Recovered, ChangeError> {
-        let others = self.members_up(&*self.consensus.driver.state().await);
+        let others = self.members_up(&self.consensus.driver.state());
         for other in &others {
             self.consensus.driver.pull(self, *other).await;
         }
-        let state = self.consensus.driver.state().await;
+        let state = self.consensus.driver.state();
         self.misses_a_majority(&state).await.map_err(ChangeError::Refused)?;
         let others = self.members_up(&state);
         let recovery = Recovery {
@@ -202,7 +202,7 @@ impl Node {
         if !now {
             self.consensus.driver.pull(self, from).await;
         }
-        let state = self.consensus.driver.state().await;
+        let state = self.consensus.driver.state();
         if state.lineage == recovery.lineage {
             // This is a retry after a lost reply.
             return Ok(Adopted::Yes.encode());

@@ -52,7 +52,7 @@ impl Operator<'_> {
 
         // A voter may have committed this node's change, and then failed to send it here.
         let _ = env.timeout(KNOWN_WITHIN, self.cluster().catch_up()).await;
-        let state = node.consensus.driver.state().await;
+        let state = node.consensus.driver.state();
         let others = state.topology.members.iter().filter(|member| member.node != node.shared.me);
         let deliveries = others.clone().map(|member| node.deliver(member.node, state.epoch, deadline));
         let deliveries = join_all(deliveries).await;
@@ -86,7 +86,7 @@ impl Node {
         epoch: Epoch,
         occasion: &str,
     ) -> Result<(), ChangeError> {
-        let state = self.consensus.driver.state().await;
+        let state = self.consensus.driver.state();
         let others = state.topology.members.iter().filter(|member| member.node != self.shared.me);
         let checks = others.map(|member| async move {
             (!self.has_persisted(member.node, epoch, PERSISTED_WITHIN).await).then_some(member.name.as_str())

@@ -129,7 +129,7 @@ impl Operator<'_> {
     /// [`ChangeError::Refused`] if a member is known to be rolled back. No member is confirmed then.
     pub async fn confirm_voters(self) -> Result<Vec<NodeId>, ChangeError> {
         let node = self.0;
-        let state = self.0.consensus.driver.state().await;
+        let state = self.0.consensus.driver.state();
         let mut members = node.members_up(&state);
         members.push(node.shared.me);
         let name = |member: NodeId| state.member(member).map_or("a member", |member| member.name.as_str());
@@ -273,7 +273,7 @@ impl Node {
     }
 
     async fn confirm(self: &Arc<Self>) -> bool {
-        let (state, statuses) = (self.consensus.driver.state().await, self.health.statuses());
+        let (state, statuses) = (self.consensus.driver.state(), self.health.statuses());
         if self.voting(state.lineage) == Voting::Never {
             return false;
         }

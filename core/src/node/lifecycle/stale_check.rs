@@ -213,7 +213,7 @@ impl Node {
     }
 
     async fn set_aside(self: &Arc<Self>, ask: &AskAside) -> BTreeMap<NodeId, u64> {
-        let state = self.consensus.driver.state().await;
+        let state = self.consensus.driver.state();
         let peers = self.shared.peers();
         let mut items = BTreeMap::new();
         for member in &state.topology.members {

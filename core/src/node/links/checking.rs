@@ -25,7 +25,7 @@ impl Operator<'_> {
     /// recovery, and those of the clusters to which it is or was linked.
     pub async fn related_lineages(self) -> BTreeSet<Lineage> {
         let node = self.0;
-        let state = node.consensus.driver.state().await;
+        let state = node.consensus.driver.state();
         let mut related = BTreeSet::from([state.lineage]);
         related.extend(state.ancestor.iter().map(|ancestor| ancestor.lineage));
         related.extend(&node.consensus.safeguards.current().earlier_lineages);

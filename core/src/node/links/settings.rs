@@ -48,7 +48,7 @@ impl Operator<'_> {
         };
         self.cluster().properties_of(LINK_TERMS).change(name, changed).await?;
 
-        let state = node.consensus.driver.state().await;
+        let state = node.consensus.driver.state();
         let apply = ApplyLinkSettings { link: name.to_owned(), epoch: state.epoch };
         let members = &state.topology.members;
         let applied =
@@ -95,7 +95,7 @@ impl Node {
         apply: &ApplyLinkSettings,
     ) -> Outcome {
         let driver = &self.consensus.driver;
-        if driver.state().await.epoch < apply.epoch && !driver.pull(self, from).await {
+        if driver.state().epoch < apply.epoch && !driver.pull(self, from).await {
             return Err(Failure::new(FailureCode::NotReady));
         }
 

@@ -200,7 +200,7 @@ impl Node {
     /// Returns whether a majority of the voters is up and confirmed. Until then a proposal can't succeed, and its
     /// retries would outbid the ballots that confirm the restarted voters.
     async fn can_majority_vote(&self) -> bool {
-        let state = self.consensus.driver.state().await;
+        let state = self.consensus.driver.state();
         let mut voters = state.topology.members.clone();
         voters.retain(|member| state.is_voter(member.occupant()));
 

@@ -233,7 +233,7 @@ impl Node {
         from: &PeerInfo,
         request: &JoinRequest,
     ) -> Result<Arc<DecidedState>, JoinRefusal> {
-        let state = self.consensus.driver.state().await;
+        let state = self.consensus.driver.state();
         let admission = match forming::admit(&state, request, from.fingerprint) {
             Err(JoinRefusal::Taken { what, member }) => {
                 return self
@@ -250,12 +250,12 @@ impl Node {
             if let Err(error) = self.propose(change, deltas).await {
                 tracing::warn!(node = %request.candidate.node, %error, "could not admit a node");
                 // Other nodes may have joined first and completed the cluster.
-                forming::admit(&*self.consensus.driver.state().await, request, from.fingerprint)?;
+                forming::admit(&self.consensus.driver.state(), request, from.fingerprint)?;
                 return Err(JoinRefusal::Undecided);
             }
             tracing::info!(node = %request.candidate.node, name = request.candidate.name, "a node has joined");
         }
-        Ok(self.consensus.driver.state().await)
+        Ok(self.consensus.driver.state())
     }
 
     /// Lets a member that has lost its data directory rejoin under its name. Refuses while the old process is still up.
@@ -279,14 +279,14 @@ impl Node {
         let name = place.member.name.clone();
         let change = ChangeId(self.shared.env.random_u128());
         // Handoffs to the lost store are cancelled, and start again for the new one.
-        let given_up = Change::Steps(self.consensus.driver.state().await.moves_towards(place.old));
+        let given_up = Change::Steps(self.consensus.driver.state().moves_towards(place.old));
         if let Err(error) = self.propose(change, vec![given_up.into(), Change::TakePlace(place).into()]).await
         {
             tracing::warn!(name, %error, "cannot readmit a member that lost its data");
             return None;
         }
         tracing::info!(name, "readmitted a member that lost its data; it rebuilds from the other replicas");
-        Some(self.consensus.driver.state().await)
+        Some(self.consensus.driver.state())
     }
 
     /// Proposes the next bootstrap step, if the state is ready for one.

@@ -66,7 +66,7 @@ impl Node {
         loop {
             topologies.mark_unchanged();
             self.shared.env.sleep(LOOK_EVERY).await;
-            let state = self.consensus.driver.state().await;
+            let state = self.consensus.driver.state();
             let is_going = |me: &&Member| matches!(me.status, MemberStatus::Leaving | MemberStatus::Exiting);
             let Some(me) = state.member(self.shared.me).filter(is_going) else {
                 // The node owns the sender.
@@ -121,11 +121,11 @@ impl Node {
             self.start_hinted_handoff();
         }
         loop {
-            let state = self.consensus.driver.state().await;
+            let state = self.consensus.driver.state();
             for member in state.topology.members.iter().filter(|member| member.node != me) {
                 self.consensus.driver.pull(self, member.node).await;
             }
-            let state = self.consensus.driver.state().await;
+            let state = self.consensus.driver.state();
             if state.member(me).is_none() {
                 if !state.formers().any(|former| former.occupant() == self.occupant()) {
                     return;

@@ -149,7 +149,7 @@ impl Operator<'_> {
         let secret = JoinSecret::draw(&node.shared.env);
         let change = vec![Delta::SetJoinSecret(Some(secret.hash_once_formed())).into()];
         node.propose(ChangeId(node.shared.env.random_u128()), change).await?;
-        let state = node.consensus.driver.state().await;
+        let state = node.consensus.driver.state();
         let token = JoinToken::new(state.lineage, secret, node.doors(&state));
         token.map(|token| token.to_text()).map_err(|error| ChangeError::Refused(error.to_string()))
     }
@@ -161,7 +161,7 @@ impl Operator<'_> {
     /// [`ChangeError`]; `Refused` names what the old member may have.
     #[boxed]
     pub async fn new_join_token_for(self, name: &str) -> Result<String, ChangeError> {
-        let state = self.0.consensus.driver.state().await;
+        let state = self.0.consensus.driver.state();
         let namesake = state.topology.members.iter().find(|member| member.name == name && state.is_formed());
 
         if let Some(old) = namesake.map(|member| member.node) {
@@ -187,7 +187,7 @@ impl Operator<'_> {
 
     pub(super) async fn stage_wish(self, wish: Wish) -> Result<StageOutcome, ChangeError> {
         let id = ChangeId(self.0.shared.env.random_u128());
-        let state = self.0.consensus.driver.state().await;
+        let state = self.0.consensus.driver.state();
         let judged = state.judge(&wish).map_err(|why| ChangeError::Refused(why.to_string()))?;
         let (change, outcome) = match judged {
             WishVerdict::Stage => (Change::Stage(Stage { id, wish }), StageOutcome::Staged),
@@ -208,7 +208,7 @@ impl Operator<'_> {
 
     /// Returns the staged membership changes. See also [`Operator::staged_ring_changes`].
     pub async fn staged(self) -> Vec<Wish> {
-        self.0.consensus.driver.state().await.wishes().into_iter().map(|stage| stage.wish).collect()
+        self.0.consensus.driver.state().wishes().into_iter().map(|stage| stage.wish).collect()
     }
 
     /// Computes and stores a plan for the staged changes and the joining members, and returns its preview.
@@ -218,7 +218,7 @@ impl Operator<'_> {
     pub async fn plan(self) -> Result<PlanView, ChangeError> {
         let node = self.0;
         let id = ChangeId(node.shared.env.random_u128());
-        let state = node.consensus.driver.state().await;
+        let state = node.consensus.driver.state();
         let plan = if state.topology.members.len() * state.topology.bits.count() <= PLANNED_INLINE_MAX
             && state.ring_changes().is_empty()
         {
@@ -241,7 +241,7 @@ impl Operator<'_> {
 
     /// Returns the plan that is waiting to be committed, unless it is out of date.
     pub async fn planned(self) -> Option<PlanView> {
-        let state = self.0.consensus.driver.state().await;
+        let state = self.0.consensus.driver.state();
         let plan = state.plan().filter(|plan| plan.basis == state.basis())?;
         Some(self.0.view_of(&state, &plan).await)
     }
@@ -249,7 +249,7 @@ impl Operator<'_> {
     /// Asks all members what speaks against the current plan. None of it prevents a commit.
     #[boxed]
     pub async fn planned_obstacles(self) -> Vec<PlanObstacle> {
-        let state = self.0.consensus.driver.state().await;
+        let state = self.0.consensus.driver.state();
         let Some(plan) = state.plan().filter(|plan| plan.basis == state.basis()) else { return Vec::new() };
         let basis = state.clone();
         let change = self.0.shared.env.block(move || MemberChange::of_plan(&basis, plan)).await;
@@ -307,7 +307,7 @@ impl Operator<'_> {
     }
 
     async fn commit_plan(self, plan: Option<ChangeId>) -> Result<(), ChangeError> {
-        let last = self.0.consensus.driver.state().await.plan().map(|plan| plan.id);
+        let last = self.0.consensus.driver.state().plan().map(|plan| plan.id);
         let Some(plan) = plan.or(last) else {
             return Err(ChangeError::Refused("there is no plan: make one, and see what it moves".into()));
         };
@@ -398,7 +398,7 @@ impl Node {
     }
 
     async fn transfers(self: &Arc<Self>) -> Transfers {
-        let state = self.consensus.driver.state().await;
+        let state = self.consensus.driver.state();
         let mut transfers = Transfers::default();
         for (to, report) in self.reports(&state).await {
             let Some(report) = report else {

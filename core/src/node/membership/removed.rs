@@ -30,7 +30,7 @@ impl Operator<'_> {
     /// Returns the forcibly removed nodes that may still hand off writes that only they have. Tombstone garbage
     /// collection waits until each of them has done so or is forgotten.
     pub async fn removed(self) -> Vec<Member> {
-        self.0.consensus.driver.state().await.formers().collect()
+        self.0.consensus.driver.state().formers().collect()
     }
 
     /// Returns the removed nodes that had keys without another replica, or that have returned too late. Each is listed until
@@ -64,7 +64,7 @@ impl Operator<'_> {
         }
 
         let mut deltas = vec![Change::StrikeOff(node).into()];
-        deltas.extend(self.0.consensus.driver.state().await.forgetting(node));
+        deltas.extend(self.0.consensus.driver.state().forgetting(node));
         self.0.propose(ChangeId(self.0.shared.env.random_u128()), deltas).await
     }
 }

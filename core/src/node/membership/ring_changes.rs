@@ -47,7 +47,6 @@ impl Operator<'_> {
         node.consensus
             .driver
             .state()
-            .await
             .judge_ring(change)
             .map_err(|why| ChangeError::Refused(why.to_string()))?;
         node.raise_format(FORMAT_OF_SCALE).await?;
@@ -57,7 +56,7 @@ impl Operator<'_> {
 
     /// Returns the staged ring changes. A plan includes them, besides its [`wishes`](crate::node::PlanView::wishes).
     pub async fn staged_ring_changes(self) -> Vec<RingChange> {
-        self.0.consensus.driver.state().await.ring_changes()
+        self.0.consensus.driver.state().ring_changes()
     }
 
     /// Returns the bound on fallbacks, or `None` if every member is a fallback of every partition.

@@ -23,7 +23,7 @@ impl Operator<'_> {
     #[boxed]
     pub async fn upgrade_transactions(self) -> Result<(), ChangeError> {
         // A call that must fail should not rule out a downgrade.
-        self.0.all_have_persisted(self.0.consensus.driver.state().await.epoch, OCCASION).await?;
+        self.0.all_have_persisted(self.0.consensus.driver.state().epoch, OCCASION).await?;
         self.0.raise_format(FORMAT_OF_DELIVERY).await?;
         self.cluster().enable_transactions().await?;
         self.cluster().start_generation().await

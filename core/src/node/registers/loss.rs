@@ -54,7 +54,7 @@ impl Operator<'_> {
     /// Asks all members for the partitions whose registers have permanently lost half or more of their replicas.
     /// A member that is down does not count as lost until it is removed by force.
     pub async fn lost_registers(self) -> Vec<u16> {
-        let state = self.0.consensus.driver.state().await;
+        let state = self.0.consensus.driver.state();
         self.0.lost_majorities(&state, &state).await
     }
 
@@ -72,7 +72,7 @@ impl Operator<'_> {
     /// [`ChangeError`]. The call may be repeated.
     pub async fn accept_register_loss(self) -> Result<Vec<u16>, ChangeError> {
         let node = self.0;
-        let state = node.consensus.driver.state().await;
+        let state = node.consensus.driver.state();
         let (bits, partitions) = (state.topology.bits, node.lost_majorities(&state, &state).await);
         if partitions.is_empty() {
             return Ok(partitions);
@@ -86,7 +86,7 @@ impl Operator<'_> {
         tracing::warn!(?partitions, "an operator has accepted the loss of registers");
         let unconfirmed = |failure| ChangeError::Undecided(format!("a member did not respond: {failure}"));
         node.on_accept_loss(Some(bits), &partitions).map_err(unconfirmed)?;
-        let state = node.consensus.driver.state().await;
+        let state = node.consensus.driver.state();
         let told = node.members_up(&state).into_iter().map(|member| {
             let (partitions, has_ring) = (partitions.clone(), state.format >= FORMAT_OF_SCALE);
             async move {
@@ -167,7 +167,7 @@ impl Node {
     }
 
     pub(in crate::node) async fn planned_register_loss(self: &Arc<Self>) -> Vec<u16> {
-        let state = self.consensus.driver.state().await;
+        let state = self.consensus.driver.state();
         let after = state.plan().filter(|_| state.registers().is_some()).and_then(|plan| {
             let commit = [Change::Commit(plan.id).into()];
             state.next_of_any(Default::default(), &commit).ok()

@@ -90,7 +90,7 @@ impl Operator<'_> {
     /// # Errors
     /// [`ChangeError`]; `Refused` also if registers are not enabled, or `floor` exceeds 2⁶².
     pub async fn raise_register_tokens(self, floor: u64) -> Result<(), ChangeError> {
-        let Some(settings) = self.0.consensus.driver.state().await.registers() else {
+        let Some(settings) = self.0.consensus.driver.state().registers() else {
             return Err(ChangeError::Refused("the cluster has not enabled registers".into()));
         };
         if floor > TOKEN_FLOOR_MAX {
@@ -100,7 +100,7 @@ impl Operator<'_> {
             return Ok(());
         }
 
-        let since = self.0.consensus.driver.state().await.epoch;
+        let since = self.0.consensus.driver.state().epoch;
         let settings = RegisterSettings { n_vals: 0, token_floor: floor };
         self.0.commit_here(Change::UseRegisters(UseRegisters { settings, services: Vec::new() })).await?;
 
@@ -136,7 +136,7 @@ impl Node {
     /// member must have the first on disk before the second, or a lagging and a rolled-back voter could fork the log.
     async fn enable_registers(self: &Arc<Self>, n: Option<u8>) -> Result<(), ChangeError> {
         let _one_at_a_time = self.enabling_registers.lock().await;
-        let state = self.consensus.driver.state().await;
+        let state = self.consensus.driver.state();
         if let Some(n) = n.filter(|n| *n == 0 || *n > state.topology.replicas) {
             let replicas = state.topology.replicas;
             return Err(ChangeError::Refused(format!("n is {n}, and the cluster has {replicas} replicas")));
@@ -151,9 +151,9 @@ impl Node {
             self.all_have_persisted(state.epoch, occasion).await?;
             self.raise_format(FORMAT_OF_REGISTERS).await?;
             self.commit_here(Change::UseRegisters(UseRegisters::default())).await?;
-            self.all_have_persisted(self.consensus.driver.state().await.epoch, occasion).await?;
+            self.all_have_persisted(self.consensus.driver.state().epoch, occasion).await?;
         }
-        let since = self.consensus.driver.state().await.epoch;
+        let since = self.consensus.driver.state().epoch;
         let settings = n.map(RegisterSettings::of_n).unwrap_or_default();
         let services = self.register_codes().collect();
         self.commit_here(Change::UseRegisters(UseRegisters { settings, services })).await?;
@@ -165,7 +165,7 @@ impl Node {
     async fn commit_here(self: &Arc<Self>, change: Change) -> Result<(), ChangeError> {
         let id = ChangeId(self.shared.env.random_u128());
         self.propose(id, vec![AnyDelta::Change(change)]).await?;
-        match self.consensus.driver.state().await.has_change(id) {
+        match self.consensus.driver.state().has_change(id) {
             true => Ok(()),
             false => {
                 Err(ChangeError::Undecided("the change is committed, but has not reached this node".into()))

@@ -46,7 +46,7 @@ impl Cluster {
         node.raise_format(FORMAT_OF_DELIVERY).await?;
 
         // Nothing shows whether a member that is down has the service.
-        let state = node.consensus.driver.state().await;
+        let state = node.consensus.driver.state();
         let peers = self.shared().peers();
         let is_up = |member| member == self.node() || peers.get(&member).is_some_and(|peer| peer.up);
         if let Some(down) = state.topology.members.iter().find(|member| !is_up(member.node)) {

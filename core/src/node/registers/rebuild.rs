@@ -155,7 +155,7 @@ impl Node {
         state.repairs.retain_accepted_losses(&waiting);
         let mut lost = Vec::new();
         if !waiting.is_empty() {
-            let cluster_state = self.consensus.driver.state().await;
+            let cluster_state = self.consensus.driver.state();
             lost = self.lost_majorities(&cluster_state, &cluster_state).await;
             let is_accepted = |index| {
                 Partition::at(index, topology.placement().bits)

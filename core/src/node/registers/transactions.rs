@@ -41,7 +41,7 @@ impl Cluster {
             return Ok(());
         }
 
-        let state = node.consensus.driver.state().await;
+        let state = node.consensus.driver.state();
         // With more slots than members, one member would have enough of them to deny the records their majority.
         let members = u8::try_from(state.topology.members.len()).unwrap_or(u8::MAX);
         let n = state.topology.replicas.min(members.max(REPLICAS_DEFAULT));
@@ -76,7 +76,7 @@ impl Cluster {
         &self,
         occasion: &str,
     ) -> Result<TransactionSettings, ChangeError> {
-        let state = self.0.consensus.driver.state().await;
+        let state = self.0.consensus.driver.state();
         let behind =
             || ChangeError::Undecided("the change is committed, but has not reached this node".into());
         let settings = state.transactions().ok_or_else(behind)?;
@@ -87,7 +87,7 @@ impl Cluster {
 
     /// Returns the settings that this node has on disk. Its topology may lag behind them.
     pub(crate) async fn transaction_settings(&self) -> Option<TransactionSettings> {
-        self.0.consensus.driver.state().await.transactions()
+        self.0.consensus.driver.state().transactions()
     }
 
     /// Replaces the settings, unless another member has changed them.
@@ -104,7 +104,7 @@ impl Cluster {
     }
 
     pub(super) async fn check_members_have(&self, service: &str, feature: &str) -> Result<(), ChangeError> {
-        let state = self.0.consensus.driver.state().await;
+        let state = self.0.consensus.driver.state();
         let reach = self.shared().reach(service_code(service));
         let lacking = state.topology.members.iter().filter(|member| reach.lacks_service(member.node));
         let names: Vec<&str> = lacking.map(|member| member.name.as_str()).collect();

@@ -78,7 +78,7 @@ impl Operator<'_> {
     /// A scan in that period may have missed the writes that only such a node has.
     pub async fn down_within(self, time: Duration) -> Vec<NodeId> {
         let shared = &self.0.shared;
-        let state = self.0.consensus.driver.state().await;
+        let state = self.0.consensus.driver.state();
         let peers = shared.peers();
         let now = shared.env.now();
         let was_here = |node: NodeId| {

@@ -104,7 +104,7 @@ impl Operator<'_> {
 
 impl Node {
     async fn repairs(self: &Arc<Self>, ask: &AskRepair) -> Repairs {
-        let state = self.consensus.driver.state().await;
+        let state = self.consensus.driver.state();
         let peers = self.shared.peers();
         let mut repairs = Repairs::default();
         for member in &state.topology.members {

@@ -44,7 +44,7 @@ impl RemovedDirectory {
         let (data, backend, state, mut book) =
             env.block(move || read_metadata(&inner_env, &inner_path)).await??;
 
-        let current = node.consensus.driver.state().await;
+        let current = node.consensus.driver.state();
         let is_related = state.lineage == current.lineage
             || node.consensus.safeguards.current().earlier_lineages.contains(&state.lineage)
             || current.ancestor.as_ref().is_some_and(|ancestor| ancestor.lineage == state.lineage)

@@ -133,7 +133,7 @@ impl Node {
         loop {
             let _ =
                 env.timeout_at(env.tick_after(COMPARE_EVERY), self.consensus.forks.noticed.notified()).await;
-            let state = self.consensus.driver.state().await;
+            let state = self.consensus.driver.state();
             if !state.is_formed() {
                 continue;
             }
@@ -187,7 +187,7 @@ impl Node {
 
     /// Fetches the states of all members, and acts on them.
     async fn investigate(self: &Arc<Self>, evidence: &Evidence) {
-        let own = self.consensus.driver.state().await;
+        let own = self.consensus.driver.state();
         if evidence.forked == Some(own.lineage) {
             // The record comes first, since the survey takes seconds while a member is down.
             self.record_fork(&own, Vec::new(), None).await;

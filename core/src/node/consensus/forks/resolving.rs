@@ -64,7 +64,7 @@ impl Node {
         keep: NodeId,
         is_dry_run: bool,
     ) -> Result<ForkResolution, ChangeError> {
-        let own = self.consensus.driver.state().await;
+        let own = self.consensus.driver.state();
         let survey = self.survey(&own, &own.topology.members).await;
         let states = self.known_states(&own, &survey);
         let name = |node: NodeId| {

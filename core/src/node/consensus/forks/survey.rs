@@ -64,7 +64,7 @@ impl Node {
         from: &PeerInfo,
         AskState { known }: AskState,
     ) -> Outcome {
-        let state = self.consensus.driver.state().await;
+        let state = self.consensus.driver.state();
         let is_sender = |member: &Member| member.fingerprint == from.fingerprint;
         if !state.topology.members.iter().any(is_sender) && !state.formers().any(|former| is_sender(&former))
         {
