@@ -76,9 +76,9 @@ fn a_bucket_type_holds_on_all_nodes_as_soon_as_its_command_returns() {
     // A cluster goes on deciding without one of its nodes, and that one learns what it has missed.
     dev.settle();
     dev.steer("kill", "node3").ok();
-    eventually("a decision of the others", || {
-        (at("node1", &["update", "latest", "r=one"]).code == Some(0)).then_some(())
-    });
+    at("node1", &["update", "latest", "r=one"]).fails(5, &["node3"]);
+    let status = at("node2", &["status", "latest", "--format", "json"]);
+    assert_eq!(json(&status.ok())["props"]["r"], "one");
     dev.steer("start", "node3").ok();
     let status = || at("node3", &["status", "latest", "--format", "json"]);
     eventually("a node that has caught up", || {
