@@ -58,6 +58,11 @@ pub(super) trait Workload: Send + Sync {
     /// Performs a put or a delete.
     async fn write(&self, node: &Node, update: Update, quorum: Quorum) -> Result<Receipt, Failure>;
 
+    /// Whether the value of a version has over a mebibyte.
+    fn is_large(&self, _version: Version) -> bool {
+        false
+    }
+
     /// Whether clients may [touch](Workload::touch) a key.
     fn allows_touches(&self, _key: Key) -> bool {
         false

@@ -127,8 +127,7 @@ impl Objects {
         }
 
         let json = json!({ "version_i": version, "group_i": group, "body_t": format!("all v{version}") });
-        let is_large = self.has_large_values && version.is_multiple_of(LARGE_EVERY);
-        let padding = if is_large { LARGE_BYTES } else { self.padding };
+        let padding = if self.is_large(version) { LARGE_BYTES } else { self.padding };
         Content {
             content_type: Some(b"application/json".to_vec()),
             indexes,
@@ -194,6 +193,10 @@ impl Objects {
 impl Workload for Objects {
     fn profile(&self) -> Profile {
         self.profile
+    }
+
+    fn is_large(&self, version: Version) -> bool {
+        self.has_large_values && version.is_multiple_of(LARGE_EVERY)
     }
 
     async fn create(&self, node: &Node) -> CheckResult {

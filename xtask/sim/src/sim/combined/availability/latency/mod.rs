@@ -28,6 +28,8 @@ use traffic::{Traffic, Window};
 const GAPS_MS: [u64; 6] = [3, 10, 30, 100, 200, 400];
 /// The chance that a run plays a second story.
 const SECOND_STORY_CHANCE: f64 = 0.3;
+/// Until then, the return of a node and the next event are two faults: nobody knows yet which hints that node holds.
+const GOSSIP_SETTLES: Duration = Duration::from_secs(2);
 /// Too short for the failure detector, and for some seeds long enough for the node to notice its stall.
 const SHORT_OUTAGE_MAX: Duration = Duration::from_millis(1_500);
 /// How long each sync of a hung disk takes: shorter or longer than a node needs to report the hang.
@@ -233,6 +235,8 @@ impl Site {
             })
             .await?;
         }
+
+        self.run.control.sleep(GOSSIP_SETTLES).await;
         Ok(())
     }
 

@@ -6,6 +6,10 @@ use std::{ops::Range, time::Duration};
 /// Dynamo's service level [Dynamo §2.2].
 const ORDINARY_BOUND: Duration = Duration::from_millis(300);
 const CONSENSUS_BOUND: Duration = Duration::from_secs(1);
+/// An upload consists of up to 20 requests in a row.
+const UPLOAD_BOUND: Duration = Duration::from_secs(2);
+/// The time that a large value needs for two hops of the simulated network, without any fault.
+const LARGE_TRANSFER: Duration = Duration::from_millis(200);
 /// A query needs two owners with all writes, so it waits for the hints that they lack.
 const HANDOFF_BOUND: Duration = Duration::from_secs(5);
 /// No other node may run an entity until the lease of its host has ended.
@@ -43,7 +47,9 @@ pub(super) enum Probe {
     /// A read of a key that was never written.
     AbsentRead,
     Write,
-    /// An update of a map with a counter.
+    /// A put of over a mebibyte.
+    LargeWrite,
+    /// An update of a map with a counter, or of a set. A late copy of an addition would undo a removal.
     Increment,
     /// A query of a secondary index, over all partitions.
     Query,
@@ -105,6 +111,8 @@ impl Probe {
             // The node that is back may have acknowledged writes alone, so the owners must first hear from it.
             Read | AbsentRead if matches!(event, Event::Heal | Event::Resume) => CONSENSUS_BOUND,
             Read | AbsentRead | Write | Increment | Query => ORDINARY_BOUND,
+            Multipart => UPLOAD_BOUND,
+            LargeWrite => ORDINARY_BOUND + LARGE_TRANSFER,
             _ => CONSENSUS_BOUND,
         }
     }
@@ -112,7 +120,10 @@ impl Probe {
     /// Whether a node may send the request to a second coordinator while the first may still apply it.
     fn is_repeatable(self) -> bool {
         use Probe::*;
-        matches!(self, Read | AbsentRead | Write | Query | ConsistentRead | ConsistentQuery | S3Read)
+        matches!(
+            self,
+            Read | AbsentRead | Write | LargeWrite | Query | ConsistentRead | ConsistentQuery | S3Read
+        )
     }
 
     /// Judges a request that ran during `period`. `event_at` is the instant of the event, if that has come.

@@ -222,8 +222,8 @@ impl<'a> Target<'a> {
         use DataKind::*;
 
         let probes = match workload.profile().data {
-            Objects | Lww | Typed | Search | Sets => [Probe::Read, Probe::Write],
-            Maps => [Probe::Read, Probe::Increment],
+            Objects | Lww | Typed | Search => [Probe::Read, Probe::Write],
+            Sets | Maps => [Probe::Read, Probe::Increment],
             Consistent => [Probe::ConsistentRead, Probe::ConsistentWrite],
             S3 => [Probe::S3Read, Probe::S3Write],
             _ => return None,
@@ -302,8 +302,12 @@ impl Call<'_> {
     }
 
     async fn write(&self, client: &Client<'_>, probe: Probe, update: Update) -> Checked {
-        let is_multipart = probe == Probe::S3Write && update.version.is_some_and(s3::is_multipart);
-        self.judge(if is_multipart { Probe::Multipart } else { probe }, client.write(update)).await
+        let probe = match (probe, update.version) {
+            (Probe::S3Write, Some(version)) if s3::is_multipart(version) => Probe::Multipart,
+            (Probe::Write, Some(version)) if client.workload.is_large(version) => Probe::LargeWrite,
+            _ => probe,
+        };
+        self.judge(probe, client.write(update)).await
     }
 
     /// Sends a request, and fails unless its response keeps the promise.
