@@ -122,7 +122,12 @@ fn steps_through_all_nodes_are_counted_exactly_over_the_death_and_return_of_one(
 #[test]
 fn a_step_whose_coordinator_was_lost_is_unknown_and_counted_at_most_once() {
     let mut unknown = 0;
-    for seed in 0..3 {
+    for seed in 0..20 {
+        // Routing avoids a dead coordinator, so only a crash within an update leaves an outcome unknown.
+        if seed >= 3 && unknown > 0 {
+            break;
+        }
+
         let sim = Sim::new(seed);
         let cluster = counters_on(&sim, 5);
         let known = sim.run_until(async {
