@@ -27,7 +27,7 @@ impl BoundInterface {
     }
 }
 
-/// Binds the ports of the configured client interfaces, which refuse connections for now.
+/// Binds the ports of the configured client interfaces. A port refuses connections until the node listens on it.
 ///
 /// An optional interface that is on its default address is skipped if the port is taken, for example by another node.
 pub(crate) fn bind_client_ports(

@@ -79,7 +79,7 @@ impl Contact {
         FRESH_FOR + self.round_trip()
     }
 
-    /// A path can become longer for good, while one slow probe may only have met a pause.
+    /// Takes the minimum of two probes, so that a route change raises the estimate, but one pause of the peer does not.
     fn round_trip(&self) -> Duration {
         self.shortest_round_trip.max(self.probe_times[0].min(self.probe_times[1]))
     }
