@@ -113,6 +113,23 @@ fn a_write_to_a_register_avoids_a_coordinator_that_has_just_failed() {
 }
 
 #[test]
+fn a_read_of_a_register_whose_owners_disagree_does_not_wait_for_a_silent_one() {
+    run(3, async |cluster| {
+        let owners = cluster.owners_of(Flag::position(KEY.as_bytes()));
+        let writer = cluster.node(owners[0]).await.registers::<Flag>();
+        let reader = cluster.node(owners[2]).await.registers::<Flag>();
+        cluster.control().net().cut(owners[0], owners[2]);
+
+        // The reader's own replica misses each write.
+        for _ in 0..3 {
+            let token = writer.set(KEY, &Flag {}).await.unwrap();
+            let found = prompt(cluster, reader.get(KEY)).await.unwrap();
+            assert_eq!(found.map(|found| found.token), Some(token));
+        }
+    });
+}
+
+#[test]
 fn writes_to_a_busy_register_succeed_when_its_coordinator_returns_from_a_cut() {
     run(3, async |cluster| {
         let owners = cluster.owners_of(Flag::position(KEY.as_bytes()));

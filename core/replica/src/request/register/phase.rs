@@ -172,6 +172,25 @@ impl<'a> Phase<'a> {
         while self.next(self.deadline).await {}
     }
 
+    /// As [`Phase::next`], but also returns false as soon as all nodes that have not answered are silent.
+    pub(super) async fn next_unless_silent(&mut self, until: Instant) -> bool {
+        let shared = self.shared;
+        let until = until.min(self.deadline);
+        loop {
+            let now = shared.env.now();
+            let awaited = self.pending.iter().filter(|node| !shared.is_silent(**node, now));
+            let look_again_at =
+                awaited.map(|node| shared.probe_unless_fresh(*node, self.target.service)).min();
+
+            if self.next(look_again_at.unwrap_or(now).min(until)).await {
+                return true;
+            }
+            if look_again_at.is_none() || shared.env.now() >= until {
+                return false;
+            }
+        }
+    }
+
     /// Counts the next answer. Returns false if none is pending, or none arrives by `until`.
     pub(super) async fn next(&mut self, until: Instant) -> bool {
         if self.pending.is_empty() {

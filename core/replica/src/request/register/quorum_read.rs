@@ -36,35 +36,43 @@ pub(super) async fn read(shared: &Arc<Shared>, topology: &Topology, target: &Tar
     phase.send(&majority[..1], &read(true));
     phase.send(&majority[1..], &read(false));
     shared.overload.read_hedges.earn(1);
-    let mut is_hedged = false;
-    for (wait, more) in [(HEDGE_AFTER, others), (GIVE_UP_AFTER, &[])] {
-        let until = shared.env.now() + wait;
-        while phase.next(until).await {
-            if let Some(index) = proven(quorums, &phase) {
-                if is_hedged && shared.env.now() + wait < until + HEDGE_AFTER {
-                    shared.overload.read_hedges.refund(1);
-                }
-                return Some(phase.reports.swap_remove(index).1.item);
-            }
-        }
-        if more.is_empty() {
-            continue;
-        }
 
-        // If the majority has answered and disagrees, the other owners are no hedge.
-        let is_late = shared.env.now() >= until;
-        is_hedged = is_late && shared.affords(&shared.overload.read_hedges, 1, Priority::Low);
-        if is_hedged || !is_late {
-            phase.send(more, &read(true));
+    let hedge_at = shared.env.now() + HEDGE_AFTER;
+    while phase.next(hedge_at).await {
+        if let Some(item) = take_proven(quorums, &mut phase) {
+            return Some(item);
+        }
+    }
+
+    // If the majority has answered and disagrees, the other owners are no hedge.
+    let asked_at = shared.env.now();
+    let is_late = asked_at >= hedge_at;
+    let is_hedged =
+        is_late && !others.is_empty() && shared.affords(&shared.overload.read_hedges, 1, Priority::Low);
+    if is_hedged || !is_late {
+        phase.send(others, &read(true));
+    }
+
+    // The owners of a busy key often disagree. If the one that could decide is silent, only a round helps.
+    while phase.next_unless_silent(asked_at + GIVE_UP_AFTER).await {
+        if let Some(item) = take_proven(quorums, &mut phase) {
+            if is_hedged && shared.env.now() < asked_at + HEDGE_AFTER {
+                shared.overload.read_hedges.refund(1);
+            }
+            return Some(item);
         }
     }
     None
 }
 
-/// Returns the index of a report that has the proven item, or proves that there is none.
-fn proven(quorums: Quorums<'_>, phase: &Phase<'_>) -> Option<usize> {
+/// Returns the proven item, with an inner `None` if the reports prove that there is none.
+fn take_proven(quorums: Quorums<'_>, phase: &mut Phase<'_>) -> Option<Option<Item>> {
     let reports = &phase.reports;
     let is_complete = |report: &Report| report.item.is_some() || report.header.is_none();
     // The newest value of a majority is not enough. Unless it is chosen, a later read may return an older one.
-    reports.iter().position(|(_, report)| is_complete(report) && quorums.prove(reports, report.ballot()))
+    let index = reports
+        .iter()
+        .position(|(_, report)| is_complete(report) && quorums.prove(reports, report.ballot()))?;
+
+    Some(phase.reports.swap_remove(index).1.item)
 }
