@@ -11,4 +11,5 @@ mod lease_expiry;
 mod orphaned_entries;
 mod ownership_handoff;
 pub(crate) mod placed;
+mod routes;
 mod watches;
