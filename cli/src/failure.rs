@@ -54,6 +54,8 @@ struct AdvisedError {
     kind: Kind,
     advice: String,
     cause: anyhow::Error,
+    /// The Protocol Buffers address of a node that has answered that it can't serve the request now.
+    refused_by: Option<String>,
 }
 
 impl fmt::Display for AdvisedError {
@@ -82,7 +84,8 @@ impl<T, E: Into<anyhow::Error>> Advise<T> for Result<T, E> {
 
 /// Adds advice to an error, which keeps its message and kind.
 pub(crate) fn with_advice(cause: anyhow::Error, advice: String) -> anyhow::Error {
-    AdvisedError { kind: kind(&cause), advice, cause }.into()
+    let refused_by = refused_by(&cause).map(str::to_owned);
+    AdvisedError { kind: kind(&cause), advice, cause, refused_by }.into()
 }
 
 /// An error made of a message and advice.
@@ -92,7 +95,19 @@ pub(crate) fn failure(message: impl fmt::Display, advice: impl Into<String>) -> 
 
 /// Like `failure`, with a specific kind.
 pub(crate) fn failure_of(kind: Kind, message: impl fmt::Display, advice: impl Into<String>) -> anyhow::Error {
-    AdvisedError { kind, advice: advice.into(), cause: anyhow::Error::msg(message.to_string()) }.into()
+    let cause = anyhow::Error::msg(message.to_string());
+    AdvisedError { kind, advice: advice.into(), cause, refused_by: None }.into()
+}
+
+/// The failure of a request that the node at `host` can't serve now.
+pub(crate) fn unavailable_at(host: String, message: String, advice: impl Into<String>) -> anyhow::Error {
+    let cause = anyhow::Error::msg(message);
+    AdvisedError { kind: Kind::Unavailable, advice: advice.into(), cause, refused_by: Some(host) }.into()
+}
+
+/// Returns the host of an error from [`unavailable_at`].
+pub(crate) fn refused_by(error: &anyhow::Error) -> Option<&str> {
+    advised(error)?.refused_by.as_deref()
 }
 
 /// Returns the kind recorded anywhere in an error's chain.

@@ -19,6 +19,7 @@ mod guesses;
 mod help;
 mod irreversible;
 mod logging;
+mod member_faults;
 mod memory;
 mod output;
 mod profiles;
@@ -69,6 +70,7 @@ fn main() -> ExitCode {
         Err(error) => match error.downcast_ref() {
             Some(ChildExit(code)) => ExitCode::from(*code),
             None => {
+                let error = member_faults::explain(error);
                 if can_report {
                     output.error(&error);
                 }

@@ -131,6 +131,16 @@ impl Connection {
         Ok(pbc::decode_impairment(&payload).is_some())
     }
 
+    /// Names the members that the server sees as unhealthy, as in `node2 is down`. Use it to explain an unmet quorum.
+    /// Riak and earlier releases name none.
+    ///
+    /// # Errors
+    /// [`ConnectionError`].
+    pub async fn member_faults(&mut self) -> Result<Option<String>, ConnectionError> {
+        let payload = self.call_empty(Code::RpbGetServerInfoReq, Code::RpbGetServerInfoResp).await?;
+        Ok(pbc::decode_member_faults(&payload))
+    }
+
     /// Returns a Unix time in milliseconds that has certainly passed, by the cluster's clocks. Use it to delete by age.
     /// Riak and earlier releases report none.
     ///

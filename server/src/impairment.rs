@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 const CACHED_FOR: Duration = Duration::from_millis(250);
 /// An impaired node keeps a connection for this long. So a client that returns to it seldom pays for a handshake.
 pub(crate) const CONNECTION_AGE_MAX: Duration = Duration::from_secs(1);
+/// Keeps the description of a large cluster's outage short.
+const NAMED_FAULTS_MAX: usize = 5;
 
 /// The latest verdict on this node, and when it was reached.
 #[derive(Default)]
@@ -29,6 +31,13 @@ impl ImpairmentCache {
         *cache = Some((now, verdict));
         verdict
     }
+}
+
+/// Names the unhealthy members and their faults, if there are any.
+pub(crate) fn member_faults(cluster: &Cluster) -> Option<String> {
+    let mut faults = cluster.operator().member_faults();
+    faults.truncate(NAMED_FAULTS_MAX);
+    (!faults.is_empty()).then(|| faults.join(", "))
 }
 
 /// Returns `minority` if this node reaches no majority of the members, or the fault for which it stores no writes.

@@ -1,6 +1,6 @@
 //! Error codes, as clients of both protocols receive them from a real node.
 
-use crate::harness::{Dev, Http, json};
+use crate::harness::{Dev, Http, json, rondel};
 use rondel_client::{Client, ErrorCode, messages::*};
 
 #[test]
@@ -20,6 +20,9 @@ fn an_unmet_quorum_names_the_member_that_is_down() {
     let mut http = Http::connect(&dev.address("node1", "http"));
     let response = http.ask("GET", "/buckets/b/keys/k?pr=3", &[], b"");
     assert!(response.header("X-Rondel-Cause").starts_with("node3 is down"));
+
+    let put = rondel(["kv", "set", "b", "k", "v", "--pw", "3", "--dir", dev.dir().to_str().unwrap()]);
+    put.fails(5, &["{pw_val_unsatisfied,3,2} (node3 is down"]);
 }
 
 fn over_http(http: &mut Http) {

@@ -154,6 +154,25 @@ pub fn decode_impairment(payload: &[u8]) -> Option<String> {
     <ImpairmentExtension as prost::Message>::decode(payload).ok()?.impairment
 }
 
+/// Another extension of `RpbGetServerInfoResp`. Errors can't name the members, because clients compare them with Riak's texts.
+#[derive(prost::Message)]
+struct MemberFaultsExtension {
+    #[prost(string, optional, tag = "103")]
+    member_faults: Option<String>,
+}
+
+/// Encodes the field of `RpbGetServerInfoResp` that names the unhealthy members, if there are any.
+#[must_use]
+pub fn encode_member_faults(member_faults: Option<String>) -> Vec<u8> {
+    prost::Message::encode_to_vec(&MemberFaultsExtension { member_faults })
+}
+
+/// Reads that text from the payload of an `RpbGetServerInfoResp`. Riak and earlier releases send none.
+#[must_use]
+pub fn decode_member_faults(payload: &[u8]) -> Option<String> {
+    <MemberFaultsExtension as prost::Message>::decode(payload).ok()?.member_faults
+}
+
 /// Rondel's extension of [`RpbErrorResp`], which is released and can't get the field.
 #[derive(prost::Message)]
 struct ErrorExtension {

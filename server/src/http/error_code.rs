@@ -6,9 +6,6 @@ use rondel_proto::riak::ErrorCode;
 use serde_json::{Map, Value};
 use std::fmt::Display;
 
-/// Keeps the header of a large cluster's outage short.
-const CAUSES_MAX: usize = 5;
-
 /// Returns the code of an error that has no more specific one than its status implies.
 pub(super) fn of_status(status: StatusCode) -> ErrorCode {
     match status {
@@ -34,10 +31,8 @@ pub(super) fn insert_headers(headers: &mut HeaderMap, code: ErrorCode) {
 
 /// Names the unhealthy members in a header, because clients compare the body with Riak's texts.
 pub(super) fn insert_causes(headers: &mut HeaderMap, cluster: &Cluster) {
-    let mut causes = cluster.operator().member_faults();
-    causes.truncate(CAUSES_MAX);
-    if !causes.is_empty()
-        && let Ok(causes) = HeaderValue::try_from(causes.join(", ").escape_default().to_string())
+    if let Some(causes) = crate::impairment::member_faults(cluster)
+        && let Ok(causes) = HeaderValue::try_from(causes.escape_default().to_string())
     {
         headers.insert("x-rondel-cause", causes);
     }

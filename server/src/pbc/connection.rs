@@ -342,6 +342,7 @@ impl<'a, S: PbService> Connection<'a, S> {
                     self.shared.listeners.get(),
                     self.shared.env.passed_ms(),
                     service.impairment(),
+                    service.member_faults(),
                 );
             }
             Code::RpbGetClientIdReq => self.put(&RpbGetClientIdResp { client_id: self.client_id.clone() })?,

@@ -215,6 +215,10 @@ impl PbService for KvService {
         self.impairment.get(cluster, cluster.env().now())
     }
 
+    fn member_faults(&self) -> Option<String> {
+        crate::impairment::member_faults(&self.server.node().cluster)
+    }
+
     async fn get(&self, who: &Principal, request: RpbGetReq) -> Result<RpbGetResp, RiakError> {
         self.get_within(who, request, None).await?.ok_or(RiakError::TooLarge)
     }

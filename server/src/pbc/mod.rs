@@ -70,6 +70,11 @@ pub trait PbService: Send + Sync + 'static {
         None
     }
 
+    /// Names the unhealthy members, if there are any.
+    fn member_faults(&self) -> Option<String> {
+        None
+    }
+
     /// Reads an object.
     fn get(
         &self,

@@ -1,4 +1,4 @@
-//! The response to `RpbGetServerInfoReq`, with Rondel's extensions for listeners, time and impairment. Riak's clients skip
+//! The response to `RpbGetServerInfoReq`, with Rondel's extensions for listeners, time and health. Riak's clients skip
 //! them.
 
 use bytes::{BufMut as _, BytesMut};
@@ -36,6 +36,7 @@ pub(super) fn put(
     listeners: BTreeMap<String, SocketAddr>,
     passed_ms: u64,
     impairment: Option<&str>,
+    member_faults: Option<String>,
 ) {
     let pair = |(name, address): (String, SocketAddr)| RpbPair {
         key: name.into(),
@@ -47,6 +48,7 @@ pub(super) fn put(
         extension.encode_to_vec(),
         pbc::encode_passed_ms(passed_ms),
         pbc::encode_impairment(impairment),
+        pbc::encode_member_faults(member_faults),
     ]
     .concat();
 
@@ -64,7 +66,7 @@ mod tests {
         let response = RpbGetServerInfoResp { node: Some("n".into()), server_version: None };
         let listeners = BTreeMap::from([("pb".to_owned(), "0.0.0.0:1".parse().unwrap())]);
         let mut out = BytesMut::new();
-        put(&mut out, &response, listeners.clone(), 7, None);
+        put(&mut out, &response, listeners.clone(), 7, None, None);
 
         let frame = pbc::take_frame(&mut out, 100).unwrap().unwrap();
         assert!(out.is_empty());
@@ -79,7 +81,7 @@ mod tests {
     #[test]
     fn an_impairment_reads_back() {
         let mut out = BytesMut::new();
-        put(&mut out, &RpbGetServerInfoResp::default(), BTreeMap::new(), 7, Some("minority"));
+        put(&mut out, &RpbGetServerInfoResp::default(), BTreeMap::new(), 7, Some("minority"), None);
 
         let frame = pbc::take_frame(&mut out, 100).unwrap().unwrap();
         assert_eq!(pbc::decode_impairment(&frame.payload).as_deref(), Some("minority"));

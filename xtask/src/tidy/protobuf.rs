@@ -20,7 +20,7 @@ const SOURCES: [&str; 2] = ["proto/src/riak", "server/src/pbc"];
 /// Riak's codes of time series, replication and anti-entropy. Rondel knows only their names.
 const FOREIGN_CODES: Range<u8> = 90..240;
 /// Declarations that Rust has in another form with the same encoding, and their form in the `.proto` files.
-const EQUIVALENTS: [(&str, &str); 15] = [
+const EQUIVALENTS: [(&str, &str); 17] = [
     ("message ServerInfoExtension", "message RpbGetServerInfoResp"),
     (
         "ServerInfoExtension: repeated RpbPair listeners = 100",
@@ -30,6 +30,11 @@ const EQUIVALENTS: [(&str, &str); 15] = [
     (
         "ImpairmentExtension: optional string impairment = 102",
         "RpbGetServerInfoResp: optional string impairment = 102",
+    ),
+    ("message MemberFaultsExtension", "message RpbGetServerInfoResp"),
+    (
+        "MemberFaultsExtension: optional string member_faults = 103",
+        "RpbGetServerInfoResp: optional string member_faults = 103",
     ),
     ("message ServerTimeExtension", "message RpbGetServerInfoResp"),
     (

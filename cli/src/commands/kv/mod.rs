@@ -200,7 +200,13 @@ pub(super) fn gave_up(Error { attempts, host, cause }: Error) -> anyhow::Error {
     let whom = if let ConnectionError::Connect { .. } = cause { String::new() } else { format!("{host}: ") };
     let times = if attempts > 1 { format!(" (the last of {attempts} attempts)") } else { String::new() };
     let (kind, advice) = (kind_of(&cause), cause.advice());
-    failure_of(kind, format!("{whom}{}{times}", message(&cause.into())), advice)
+    let is_from_node = matches!(cause, ConnectionError::Server(_));
+    let text = format!("{whom}{}{times}", message(&cause.into()));
+
+    match kind {
+        Kind::Unavailable if is_from_node => crate::failure::unavailable_at(host, text, advice),
+        _ => failure_of(kind, text, advice),
+    }
 }
 
 /// Like [`gave_up`], for a put or delete. It says so if the write may have taken effect.
