@@ -208,3 +208,30 @@ fn hints_that_a_query_asks_about_do_not_wait_for_the_periodic_walk() {
         }
     });
 }
+
+#[test]
+fn hints_that_a_query_asks_about_do_not_wait_because_one_walk_has_left_some() {
+    let sim = Sim::new(1);
+    let cluster = cluster(&sim, Shape::of(4));
+    sim.run_until(async {
+        cluster.form().await;
+        let position = row_of_key(cluster.node(0).await.shared()).position;
+        let owner = cluster.owners_of(position)[usize::from(SLOT)];
+        let shared = cluster.node(cluster.outsiders_of(position)[0]).await.shared().clone();
+        let stand_in = StandIn::of(&shared);
+
+        // The hint is written anew during its delivery, so that walk can't remove it.
+        stand_in.take(1).await;
+        cluster.pause(owner);
+        shared.handoff.hints_due.notify_one();
+        sim.sleep(Duration::from_millis(20)).await;
+        stand_in.take(2).await;
+        cluster.resume(owner);
+        sim.sleep(Duration::from_millis(20)).await;
+        assert!(!shared.handoff.hints.is_empty());
+
+        assert!(crate::request::missed::ask_all(&shared, &shared.topology().unwrap()).await.is_ok());
+        sim.sleep(AWAITED_WALK_PERIOD / 4).await;
+        assert!(shared.handoff.hints.is_empty());
+    });
+}

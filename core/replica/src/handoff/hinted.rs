@@ -18,6 +18,7 @@ use super::{
 use crate::{
     anti_entropy::compare::Source,
     dispatch::{Outgoing, Reach, Shared},
+    env::Backoff,
     quorum::{Quorum, ReadRule},
     reply::ReplyTo,
     request::read::{self, ReadSpec},
@@ -36,14 +37,16 @@ use crate::{
     worker_names,
 };
 use bytes::Bytes;
-use futures_util::future::select;
+use futures_util::future::{Either, select};
 use rondel_proto::frame::{Head, flags};
 use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
 /// Pause between walks while hints or stray replicas are left.
 const WALK_PERIOD: Duration = Duration::from_secs(5);
-/// Pause after a walk that has left hints, while requests wait. Without it, queries would flood an owner that refuses its hints.
+/// Pause after many walks that have left hints, while requests wait. Without it, queries would flood an owner that refuses its hints.
 pub const AWAITED_WALK_PERIOD: Duration = Duration::from_secs(1);
+/// Pause after the first such walk. Usually a hint has only arrived during the walk, or its owner was still starting.
+const AWAITED_WALK_PAUSE_FIRST: Duration = Duration::from_millis(25);
 /// Pause between walks when no hints are known. These walks only catch unnoticed leftovers.
 pub const IDLE_WALK_PERIOD: Duration = Duration::from_secs(60);
 const SLICE_ROWS_MAX: usize = 256;
@@ -62,6 +65,7 @@ fn delivery_timeout(body: &[u8]) -> Duration {
 
 /// Runs hinted handoff for the lifetime of the node.
 pub async fn run(shared: Arc<Shared>) {
+    let mut backoff = Backoff::new(AWAITED_WALK_PAUSE_FIRST, AWAITED_WALK_PERIOD);
     loop {
         let left = match shared.topology() {
             Some(topology) => {
@@ -69,15 +73,20 @@ pub async fn run(shared: Arc<Shared>) {
             }
             None => true,
         };
-        rest(&shared, left).await;
+        rest(&shared, left, &mut backoff).await;
     }
 }
 
 /// Waits until the next walk is due. It also polls for new hints: a slow node gets hints without ever being marked
 /// down, so it never triggers a walk by coming up.
-async fn rest(shared: &Arc<Shared>, left: bool) {
+async fn rest(shared: &Arc<Shared>, left: bool, backoff: &mut Backoff) {
+    if !left {
+        backoff.reset();
+    }
+    let pause = if left { backoff.next_pause() } else { Duration::ZERO };
+
     let idle_until = shared.env.now() + if left { WALK_PERIOD } else { IDLE_WALK_PERIOD };
-    let earliest = shared.env.now() + if left { AWAITED_WALK_PERIOD } else { Duration::ZERO };
+    let earliest = shared.env.now() + pause;
     let mut awaited = pin!(async {
         shared.handoff.hints_awaited.notified().await;
         shared.env.sleep_until(earliest).await;
@@ -85,8 +94,13 @@ async fn rest(shared: &Arc<Shared>, left: bool) {
 
     loop {
         let due = pin!(shared.handoff.hints_due.notified());
-        let woken = shared.env.timeout(WALK_PERIOD, select(due, &mut awaited)).await.is_ok();
-        if woken || !shared.handoff.hints.is_empty() || shared.env.now() >= idle_until {
+        let woken = shared.env.timeout(WALK_PERIOD, select(due, &mut awaited)).await;
+
+        // The hints that earlier walks have left were probably for the peer that is back.
+        if matches!(woken, Ok(Either::Left(_))) {
+            backoff.reset();
+        }
+        if woken.is_ok() || !shared.handoff.hints.is_empty() || shared.env.now() >= idle_until {
             return;
         }
     }
