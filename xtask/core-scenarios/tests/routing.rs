@@ -201,6 +201,25 @@ fn a_distant_coordinator_is_not_taken_for_a_failed_one() {
 }
 
 #[test]
+fn writes_to_a_register_avoid_a_coordinator_behind_a_slow_link() {
+    run(3, async |cluster| {
+        let owners = cluster.owners_of(Flag::position(KEY.as_bytes()));
+        let one_way = Duration::from_millis(200);
+        let slow = Link { latency_min: one_way, latency_max: one_way, ..Link::perfect() };
+        for other in [owners[1], owners[2]] {
+            cluster.control().net().set_link(owners[0], other, slow.clone());
+            cluster.control().net().set_link(other, owners[0], slow.clone());
+        }
+
+        let flags = cluster.node(owners[2]).await.registers::<Flag>();
+        for _ in 0..20 {
+            cluster.control().sleep(Duration::from_secs(1)).await;
+            prompt(cluster, flags.set(KEY, &Flag {})).await.unwrap();
+        }
+    });
+}
+
+#[test]
 fn a_missed_quorum_names_the_members() {
     run(3, async |cluster| {
         let visits = cluster.node(0).await.table::<Visits>();

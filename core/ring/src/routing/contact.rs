@@ -84,6 +84,12 @@ impl Contact {
         self.shortest_round_trip.max(self.probe_times[0].min(self.probe_times[1]))
     }
 
+    /// Whether the last two probes, and all requests since, have taken at least `limit`.
+    #[must_use]
+    pub fn is_slower_than(&self, limit: Duration) -> bool {
+        self.probe_times.iter().all(|time| *time >= limit)
+    }
+
     #[must_use]
     pub fn is_fresh(&self, now: Instant) -> bool {
         self.confirmed_at.is_some_and(|at| now <= at + self.fresh_for())

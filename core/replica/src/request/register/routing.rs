@@ -1,6 +1,6 @@
 //! The routing of an operation to its register's coordinator (docs/internals/routing.md).
 //!
-//! The coordinator is the first owner that is up, answers and is not avoiding coordination. Two coordinators for one key
+//! The coordinator is the first owner that is up, answers promptly and is not avoiding coordination. Two coordinators for one key
 //! cost time, but never correctness. An operation goes to a further one only if it is certain not to have run, or is a read.
 
 use super::{MAJORITY_WAIT, Operation, RETRY_PAUSE, RegisterError, Target, coordinator, lock_queue};
@@ -32,15 +32,23 @@ const LATE_AFTER: Duration = Duration::from_millis(250);
 /// Returns the nodes that may coordinate a register, best first.
 pub fn coordinators(shared: &Shared, topology: &Topology, target: &Target) -> Vec<NodeId> {
     let (reach, now) = (shared.reach(shared.master.services[target.service].code), shared.env.now());
-    let owners = target.quorums(topology).promisers().into_iter().map(|(node, _)| node);
-    let mut nodes: Vec<NodeId> = owners.filter(|node| reach.up(*node)).collect();
+    let promisers = target.quorums(topology).promisers();
+    let owners = || promisers.iter().map(|(node, _)| *node).filter(|node| reach.up(*node));
+    let mut nodes: Vec<NodeId> = owners().collect();
     nodes.sort_by_key(|node| reach.reluctant(*node));
     if !nodes.contains(&shared.me) {
         nodes.push(shared.me);
     }
 
+    // An operation takes up to four round trips. If all other owners are slow, a second coordinator would gain little.
+    let late_after = LATE_AFTER * shared.env.lag().slowdown();
+    let is_slow = |node| shared.peers.contacts.with(node).is_slower_than(late_after);
+    let is_needlessly_slow =
+        |node| is_slow(node) && owners().any(|other| other != shared.me && !is_slow(other));
+
     let is_out_of_reach = |node| {
         shared.registers.is_late(node, now)
+            || is_needlessly_slow(node)
             || shared.is_silent(node, now)
             || shared.transport.is_unreachable(node)
     };
