@@ -100,8 +100,8 @@ impl StopCheck<'_> {
         let is_uncompared =
             |owner| cluster.members.get(owner).is_some_and(|it| it.uncompared.overlaps(Arcs::of(partition)));
         if owners.iter().all(is_uncompared) {
-            let causes =
-                owners.iter().map(|owner| ReplicaFault::CatchingUp.describe(&cluster.name_of(*owner)));
+            let fault_of = |owner| cluster.fault_of(owner).unwrap_or(ReplicaFault::CatchingUp);
+            let causes = owners.iter().map(|owner| fault_of(*owner).describe(&cluster.name_of(*owner)));
             self.causes.extend(causes);
         }
     }
