@@ -84,6 +84,12 @@ impl ListenerConfig {
 pub struct LimitError(pub(crate) QuotaError);
 
 impl Gateway {
+    /// Names the unhealthy members, if there are any, for the message of a request that the cluster can't serve.
+    #[must_use]
+    pub fn member_faults(&self) -> Option<String> {
+        crate::impairment::member_faults(&self.node.cluster)
+    }
+
     /// Returns the gateway of a node, and starts usage accounting unless another listener has.
     #[must_use]
     pub fn from_context(context: &ListenerContext<'_>) -> Self {

@@ -1,6 +1,10 @@
 //! Error codes, as clients of both protocols receive them from a real node.
 
-use crate::harness::{Dev, Http, json, rondel};
+use crate::{
+    dynamodb::TableClient,
+    harness::{Dev, Http, json, rondel},
+    s3_client::S3,
+};
 use rondel_client::{Client, ErrorCode, messages::*};
 
 #[test]
@@ -23,6 +27,21 @@ fn an_unmet_quorum_names_the_member_that_is_down() {
 
     let put = rondel(["kv", "set", "b", "k", "v", "--pw", "3", "--dir", dev.dir().to_str().unwrap()]);
     put.fails(5, &["{pw_val_unsatisfied,3,2} (node3 is down"]);
+}
+
+#[test]
+fn errors_of_s3_and_dynamodb_name_the_members_that_are_down() {
+    let dev = Dev::with_flags(3, &["--s3", "--dynamodb"], &[], Vec::new());
+    let (key_id, secret) = dev.s3_key();
+    let s3 = S3::new(&dev.address("node1", "s3"), (key_id.clone(), secret.clone()));
+    let tables = TableClient { address: dev.address("node1", "dynamodb"), key_id, secret };
+    dev.steer("stop", "node2").ok();
+    dev.steer("stop", "node3").ok();
+
+    for answer in [s3.put("/files", b""), tables.send("DescribeTable", r#"{"TableName":"items"}"#)] {
+        assert_eq!(answer.status, 503, "{}", answer.text());
+        assert!(answer.text().contains("(node2 is down, node3 is down"), "{}", answer.text());
+    }
 }
 
 fn over_http(http: &mut Http) {

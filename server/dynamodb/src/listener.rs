@@ -139,9 +139,8 @@ impl TableListener {
             self.env.sleep_until(started + FAILED_LOGIN_DELAY).await;
         }
 
-        let (mut response, error) = answered.unwrap_or_else(|error| {
-            (self.response(error.status, error.to_document()).map(full_body), Some(error))
-        });
+        let (mut response, error) =
+            answered.unwrap_or_else(|error| (self.error_response(&error).map(full_body), Some(error)));
         if let Some((attempt, error)) = first_update.zip(error.as_ref()) {
             self.refused_updates.record(attempt, error);
         }
@@ -221,9 +220,20 @@ impl TableListener {
 
         let (response, error) = match self.api.run(operation, &mut cx, &parsed).await {
             Ok(result) => (self.response(200, result), None),
-            Err(error) => (self.response(error.status, error.to_document()), Some(error)),
+            Err(error) => (self.error_response(&error), Some(error)),
         };
         Ok((self.park(&cx, operation, response).await?, error))
+    }
+
+    /// Returns the response to an error. If the cluster can't serve the request, it names the unhealthy members.
+    fn error_response(&self, error: &ApiError) -> Response<Bytes> {
+        let mut error = error.clone();
+        if error.status == 503
+            && let Some(faults) = self.api.gateway.member_faults()
+        {
+            error.message = format!("{} ({faults})", error.message);
+        }
+        self.response(error.status, error.to_document())
     }
 
     /// Checks as much of a signature as is possible without the body.

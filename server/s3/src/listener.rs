@@ -221,6 +221,11 @@ impl Service {
         if self.audit_refusal(&state, &claims, &response) {
             self.env.sleep_until(started + FAILED_LOGIN_DELAY).await;
         }
+        if response.status() == StatusCode::SERVICE_UNAVAILABLE
+            && let Some(faults) = self.gateway.member_faults()
+        {
+            add_cause(response.body_mut(), &faults);
+        }
         add_details(
             &mut response,
             self.next_request_id.fetch_add(1, Ordering::Relaxed),
@@ -375,6 +380,15 @@ fn error_response(error: S3Error) -> Response<Body> {
         *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
         response
     })
+}
+
+/// Appends a cause to the message in the document of an error.
+fn add_cause(body: &mut Body, cause: &str) {
+    let Some(xml) = body.bytes() else { return };
+    let Some((start, end)) = str::from_utf8(&xml).ok().and_then(|xml| xml.rsplit_once("</Message>")) else {
+        return;
+    };
+    *body = format!("{start} ({})</Message>{end}", quick_xml::escape::escape(cause)).into();
 }
 
 /// Adds the request's id to the headers. Adds it to the document of an error too, and to a 400 also the node's region.
