@@ -14,6 +14,10 @@ pub(super) enum Disturbance {
     Rewind(&'static str),
     /// Writes of clients to this key in this bucket may overlap those of a rewind, an undo or a restore.
     RacedRewind(&'static str, Key),
+    /// A client deletes this key in this bucket.
+    Delete(&'static str, Key),
+    /// An undo begins, and a client has deleted this key in this bucket since the rewind.
+    UndoAfterDelete(&'static str, Key),
     /// A delete of this key in this bucket has run on a replica that lacked some of its versions. A checkpoint forgets it.
     PartialDelete(&'static str, Key),
 }

@@ -66,6 +66,17 @@ pub(super) static KNOWN_FAILURES: &[KnownFailure] = &[
             )
         },
     },
+    // An undo reverses a rewind's compensation although a delete has removed it.
+    KnownFailure {
+        name: "undo-compensates-a-deleted-counter",
+        symptoms: &["beyond the sum of its updates"],
+        has_cause: |run, it| {
+            run.was_disturbed(
+                Disturbance::UndoAfterDelete(it.bucket, it.key),
+                Duration::ZERO..=run.control.elapsed(),
+            )
+        },
+    },
     // A rewind takes any object of the right size for its own copy of a multipart upload.
     KnownFailure {
         name: "rewind-confuses-s3-objects-of-one-size",

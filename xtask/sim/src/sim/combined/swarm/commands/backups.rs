@@ -277,6 +277,14 @@ impl<'a> Operator<'a> {
         let _writing = self.shelf.writing.lock().await;
         let overwrite = Overwrite::begin(self, rewind.workload).await?;
         let began = self.now();
+        let bucket = rewind.workload.profile().name;
+
+        let run = &self.site.run;
+        for &key in rewind.changes.keys().filter(|_| rewind.is_undo) {
+            if run.was_disturbed(Disturbance::Delete(bucket, key), rewind.seen_at..=began) {
+                run.note_disturbance(Disturbance::UndoAfterDelete(bucket, key), began..=began);
+            }
+        }
 
         let mut conflicts = BTreeSet::new();
         let mut refused = BTreeSet::new();
@@ -315,8 +323,7 @@ impl<'a> Operator<'a> {
             self.check_rewound(&rewind, outcome, conflicts.contains(&outcome.key))?;
         }
 
-        let bucket = rewind.workload.profile().name;
-        self.site.run.note_disturbance(Disturbance::Rewind(bucket), began..=began);
+        run.note_disturbance(Disturbance::Rewind(bucket), began..=began);
         let seen_at = began + Duration::from_nanos(1);
         Ok(Rewind { changes, seen_at, is_undo: true, ..rewind })
     }
