@@ -112,7 +112,8 @@ pub(super) async fn connect(
                 let fresh = shared.env.timeout(STAGGER, from_fresh_port(shared, target)).await;
                 fresh.ok().flatten().ok_or(DialError::Certificate)
             }
-            dialled => dialled,
+            Ok(dialled) => Ok(replace_if_delayed(shared, target, dialled).await),
+            Err(error) => Err(error),
         },
         Some(direct) = after_return(shared, target) => return Ok(direct),
         detour = first_detour(shared, target, detours, &attempts) => detour,
@@ -129,6 +130,21 @@ pub(super) async fn connect(
             shared.detours.refund(attempts.load(Ordering::Relaxed));
             Ok(detour)
         }
+    }
+}
+
+/// Returns a new connection if the handshake of `dialled` has waited for a paused peer, which is prompt now.
+///
+/// QUIC takes that wait for the round trip, and paces its packets by it. The hello alone would take about as long again.
+async fn replace_if_delayed(shared: &Shared, target: Target, dialled: Dialled) -> Dialled {
+    // A node without CPU time delays all its handshakes, and must not add more.
+    if dialled.connection.rtt() < STAGGER || shared.env.lag().slowdown() > 1 {
+        return dialled;
+    }
+
+    match shared.env.timeout(SECOND_ATTEMPT, from_listener(shared, target)).await {
+        Ok(Ok(prompt)) => prompt,
+        Ok(Err(_)) | Err(_) => dialled,
     }
 }
 

@@ -169,6 +169,24 @@ fn a_peer_that_answers_nobody_gets_no_handshake_on_a_detour() {
 }
 
 #[test]
+fn a_handshake_that_has_waited_for_a_paused_peer_does_not_slow_the_connection() {
+    let sim = Sim::new(1);
+    sim.net().set_links(Link::perfect());
+    let nodes = cluster(&sim, 2);
+    sim.run_until(async {
+        sim.pause(1);
+        let outcome = nodes[0].send(nodes[1].at.node, head(ECHO), "");
+        sim.sleep(SECOND * 3 / 2).await;
+        sim.resume(1);
+        outcome.await.unwrap();
+
+        let remote = nodes[0].transport.0.shared.peers.get(nodes[1].at.node).unwrap();
+        let round_trip = remote.connected_link().unwrap().rtt().unwrap();
+        assert!(round_trip < SECOND / 20, "{round_trip:?}");
+    });
+}
+
+#[test]
 fn a_fresh_port_escapes_a_stale_nat_entry() {
     let sim = Sim::new(1);
     let nodes = cluster(&sim, 2);
