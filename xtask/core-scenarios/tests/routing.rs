@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
+use futures_util::future::join_all;
 use rondel_core::{
     node::Builder,
     prelude::*,
@@ -197,6 +198,35 @@ fn a_distant_coordinator_is_not_taken_for_a_failed_one() {
 
         let first_owner = cluster.node(cluster.owners_of(position)[0]).await.node();
         assert_eq!(visits.by(KEY).await.unwrap(), [first_owner.0; 6]);
+    });
+}
+
+#[test]
+fn a_distant_coordinator_of_a_busy_register_gets_no_rival() {
+    run(3, async |cluster| {
+        let owners = cluster.owners_of(Flag::position(KEY.as_bytes()));
+        let one_way = Duration::from_millis(80);
+        let distant = Link { latency_min: one_way, latency_max: one_way, ..Link::perfect() };
+        for other in [owners[1], owners[2]] {
+            cluster.control().net().set_link(owners[0], other, distant.clone());
+            cluster.control().net().set_link(other, owners[0], distant.clone());
+        }
+
+        // A nearby rival would win every round, until the coordinator can't tell what became of its own proposal.
+        let write = async |entry: u32, pause_ms: u64| {
+            let flags = cluster.node(entry).await.registers::<Flag>();
+            cluster.control().sleep(Duration::from_millis(pause_ms)).await;
+            flags.set(KEY, &Flag {}).await
+        };
+        for pause_ms in [1_000; 3] {
+            write(owners[1], pause_ms).await.unwrap();
+            write(owners[2], pause_ms).await.unwrap();
+        }
+        let writes = (0..300).map(|number| write(owners[number % 3], 20 * number as u64));
+
+        for outcome in join_all(writes).await {
+            outcome.unwrap();
+        }
     });
 }
 

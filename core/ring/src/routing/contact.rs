@@ -80,7 +80,8 @@ impl Contact {
     }
 
     /// Takes the minimum of two probes, so that a route change raises the estimate, but one pause of the peer does not.
-    fn round_trip(&self) -> Duration {
+    #[must_use]
+    pub fn round_trip(&self) -> Duration {
         self.shortest_round_trip.max(self.probe_times[0].min(self.probe_times[1]))
     }
 

@@ -28,6 +28,8 @@ use std::{sync::Arc, time::Duration};
 
 /// After this long without a reply, new operations avoid a coordinator that answers probes. It may lack a majority.
 const LATE_AFTER: Duration = Duration::from_millis(250);
+/// A distant coordinator gets this many round trips instead: one to reach it, and two each for the round before and the operation's own.
+const LATE_AFTER_ROUND_TRIPS: u32 = 5;
 
 /// Returns the nodes that may coordinate a register, best first.
 pub fn coordinators(shared: &Shared, topology: &Topology, target: &Target) -> Vec<NodeId> {
@@ -275,8 +277,11 @@ async fn wait_for(
     is_read: bool,
 ) -> Option<Outcome> {
     let env = &shared.env;
-    let mut late_at = env.now() + LATE_AFTER;
-    let mut probe_at = (!is_read).then(|| env.now() + LATE_AFTER / 2);
+    let round_trip = shared.peers.contacts.with(node).round_trip();
+    let late_after = LATE_AFTER.max(round_trip * LATE_AFTER_ROUND_TRIPS);
+
+    let mut late_at = env.now() + late_after;
+    let mut probe_at = (!is_read).then(|| env.now() + late_after / 2);
     let mut probe = None;
 
     loop {
@@ -295,7 +300,7 @@ async fn wait_for(
 
         // A write that waits for a lock does not make its coordinator late. A second coordinator would split the queue.
         let is_queued = matches!(probe.take().and_then(FutureExt::now_or_never), Some(Ok(_)));
-        late_at = env.now() + LATE_AFTER;
+        late_at = env.now() + late_after;
         match is_queued {
             true => late_at += lock_queue::PATIENCE,
             false => shared.registers.set_late(node, Some(env.now() + MAJORITY_WAIT)),
