@@ -118,3 +118,22 @@ async fn rows_of_an_earlier_layout_are_converted_or_refused_and_never_read_as_so
     }
     assert!(start::<First>(dir.path()).await.is_err(), "rows of the second layout are there");
 }
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "lists open files in /proc")]
+async fn a_refused_start_has_closed_its_files_when_it_returns() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().canonicalize().unwrap();
+    let first = start::<First>(&path).await.unwrap();
+    first.table::<First>().update("ada", Open { limit: 1_000 }).await.unwrap();
+    first.shutdown().await;
+    drop(first);
+
+    start::<Swapped>(&path).await.unwrap_err();
+
+    let descriptors = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
+    let open_files = descriptors.filter_map(|descriptor| std::fs::read_link(descriptor.path()).ok());
+    let is_locked = |file: &Path| file.extension().is_some_and(|end| end == "redb") || file.ends_with("LOCK");
+    let still_locked: Vec<_> = open_files.filter(|file| file.starts_with(&path) && is_locked(file)).collect();
+    assert!(still_locked.is_empty(), "{still_locked:?}");
+}

@@ -9,6 +9,7 @@ pub(super) mod schema_check;
 pub(super) mod stale_check;
 pub(super) mod start;
 pub(super) mod stopping;
+mod take_part;
 pub(super) mod uptime;
 mod value_check;
 mod workers;

@@ -1,4 +1,4 @@
-//! Opens the node's store, and checks that it belongs to the data directory.
+//! Opens the node's data directory and store, and checks that they belong together.
 
 use super::start::StartError;
 use crate::{
@@ -7,7 +7,34 @@ use crate::{
     node::NodeConfig,
     store::{Backend, LogStore, RedbStore, Store, StoreConfig, StoreOptions, Write, until_durable},
 };
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
+
+/// A node's locked data directory, and the open store in it.
+pub(super) struct NodeFiles {
+    pub(super) data: Arc<DataDir>,
+    pub(super) store: Arc<dyn Store>,
+}
+
+impl NodeFiles {
+    /// Closes the store, and only then lets another process into the directory.
+    pub(super) async fn close(self, env: &Env) {
+        if let Err(error) = self.store.close().await {
+            tracing::error!(%error, "the store did not close cleanly; what was acknowledged is durable all the same");
+        }
+        // If the work is lost, dropping the directory releases it.
+        let _ = env.block(move || self.data.release()).await;
+    }
+}
+
+pub(super) async fn open_data_dir(
+    env: &Env,
+    path: &Path,
+    checks_mounts: bool,
+) -> Result<Arc<DataDir>, StartError> {
+    let open = if checks_mounts { DataDir::open } else { DataDir::open_ignoring_mounts };
+    let (inner, path) = (env.clone(), path.to_owned());
+    Ok(Arc::new(env.block(move || open(&inner, &path)).await??))
+}
 
 pub(super) async fn open_store(
     env: &Env,

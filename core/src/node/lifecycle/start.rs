@@ -4,11 +4,13 @@ use super::{
     background::Background,
     life::Life,
     no_service::NoService,
-    open_store::{open_store, tie_store},
-    rollback, schema_check, uptime,
+    open_store::{NodeFiles, open_data_dir, open_store, tie_store},
+    rollback, schema_check,
+    take_part::take_part,
+    uptime,
 };
 use crate::{
-    consensus::{DecidedFile, DecidedState, PropertySet, Record, Replica},
+    consensus::PropertySet,
     dispatch::{
         AntiEntropyState, GcState, HandoffState, JobThreads, RegisterState, RequestState, RoutingState,
         Shared, SharedParts, Stages,
@@ -22,7 +24,7 @@ use crate::{
     },
     metrics::{Metrics, SharedRecorder},
     node::{
-        Cluster, HostPort, Node, NodeConfig, Origin, StartPhase,
+        Cluster, HostPort, Node, NodeConfig, StartPhase,
         availability::history::MemberHistory,
         consensus::{
             Consensus, catch_up::LastCatchUp, driver::ConsensusDriver, finalizing, forks::Forks,
@@ -31,11 +33,7 @@ use crate::{
         context::Contexts,
         links::Links,
         membership::{
-            addresses::{self, Location},
-            discovery::PeerDirectory,
-            home::Home,
-            joining,
-            leaving::DepartureState,
+            addresses::Location, discovery::PeerDirectory, home::Home, joining, leaving::DepartureState,
         },
         peers::{
             control,
@@ -67,11 +65,10 @@ use rondel_proto::{
     boxed,
     frame::LONG_FRAME_BYTES_MAX,
     hello::{Hello, Known},
-    id::Lineage,
 };
 use std::{
     net::SocketAddr,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -299,8 +296,8 @@ impl Builder {
         self
     }
 
-    /// Makes a node with [`Origin::Found`] and no data ask its peers first. It joins their cluster, in its old place if it
-    /// has had one, and founds a cluster only if all of them are empty.
+    /// Makes a node with [`Origin::Found`](crate::node::Origin::Found) and no data ask its peers first. It joins their
+    /// cluster, in its old place if it has had one, and founds a cluster only if all of them are empty.
     ///
     /// Such a node usually runs behind a load balancer. When it is decommissioned, it therefore serves for 15 s after
     /// [`Cluster::readiness`] has begun to fail.
@@ -360,6 +357,21 @@ impl Builder {
     /// handlers have the same name; or if a handler lacks its durable service. This is a bug in the application.
     #[boxed]
     pub async fn start(self) -> Result<Cluster, StartError> {
+        let env = self.env.clone();
+        let mut opened = None;
+        let started = self.start_with(&mut opened).await;
+
+        // A dropped store closes in the background, where it would race the caller's next start, or its exit.
+        if started.is_err()
+            && let Some(files) = opened
+        {
+            files.close(&env).await;
+        }
+        started
+    }
+
+    /// Starts the node, and notes in `opened` the files that the caller must close after a failure.
+    async fn start_with(self, opened: &mut Option<NodeFiles>) -> Result<Cluster, StartError> {
         let Self {
             env,
             mut config,
@@ -410,6 +422,7 @@ impl Builder {
             ..config.store.clone()
         };
         let durable = open_store(&env, &config, &data, set_up, store_options).await?;
+        *opened = Some(NodeFiles { data: data.clone(), store: durable.clone() });
         tie_store(&env, &data, &durable).await?;
         let (uptime, time) = uptime::open(&env, &durable, config.reap_after).await?;
         let lead = rollback::lead_of(&*durable).await?;
@@ -569,12 +582,6 @@ impl Builder {
     }
 }
 
-async fn open_data_dir(env: &Env, path: &Path, checks_mounts: bool) -> Result<Arc<DataDir>, StartError> {
-    let open = if checks_mounts { DataDir::open } else { DataDir::open_ignoring_mounts };
-    let (inner, path) = (env.clone(), path.to_owned());
-    Ok(Arc::new(env.block(move || open(&inner, &path)).await??))
-}
-
 fn hello_of(data: &DataDir, services: &[ErasedService], format_max: u32) -> Hello {
     let of_control = control::messages().into_iter().flat_map(|listed| listed.known(control::control_code()));
     let of_service = |service: &ErasedService| {
@@ -623,71 +630,4 @@ fn listen(
         CONTROL.open_to_strangers(port).map(|id| (control::control_code(), id)).collect();
 
     Ok(Transport::start(env.clone(), settings, identity, hello.clone(), door.clone())?)
-}
-
-/// Loads this node's consensus state, or bootstraps or joins a cluster if it has none.
-async fn take_part(
-    joiner: &joining::Joiner<'_>,
-    safeguards: &SafeguardsFile,
-    bulk: &Transport,
-    peers: Option<&dyn PeerDirectory>,
-) -> Result<(Replica, DecidedFile), StartError> {
-    let joining::Joiner { env, config, data, transport, .. } = *joiner;
-    let me = Occupant { node: data.node(), store: data.store() };
-    let (disk, path): (_, PathBuf) = (data.disk(), data.decided_path());
-    let open = {
-        let (disk, path) = (disk.clone(), path.clone());
-        env.block(move || DecidedFile::open(disk, &path, me)).await??
-    };
-    if let Some((file, record)) = open {
-        check_cluster(config, data, &record.state, &safeguards.current().earlier_lineages)?;
-        addresses::check_move(config, &record.state, me.node, [transport, bulk]).await?;
-        took_part(env, data).await?;
-        return Ok((Replica::new(record, data.start_nonce()), file));
-    }
-    if data.took_part() {
-        return Err(DataDirError::DecidedMissing { path }.into());
-    }
-    let record = match &config.origin {
-        Origin::Found(founding) => {
-            if let Some(peers) = peers
-                && let Some(joined) = joiner.discover(peers, founding.founders).await
-            {
-                joined
-            } else {
-                Record::new(me, joining::found(env, config, founding, data, joiner.at).await?)
-            }
-        }
-        Origin::Join(token) => joiner.join(token).await?,
-    };
-    let written = record.clone();
-    let file = env.block(move || DecidedFile::create(disk, &path, &written)).await??;
-    took_part(env, data).await?;
-    Ok((Replica::new(record, data.start_nonce()), file))
-}
-
-/// Checks that the data directory belongs to the cluster of the configured join token.
-fn check_cluster(
-    config: &NodeConfig,
-    data: &DataDir,
-    found: &DecidedState,
-    earlier: &[Lineage],
-) -> Result<(), DataDirError> {
-    let ancestor = found.ancestor.as_ref().map(|ancestor| ancestor.lineage);
-    let known = |lineage: Lineage| {
-        lineage == found.lineage || Some(lineage) == ancestor || earlier.contains(&lineage)
-    };
-    match &config.origin {
-        Origin::Join(token) if !known(token.lineage()) => Err(DataDirError::OtherCluster {
-            path: data.path().to_owned(),
-            found: found.lineage.to_string(),
-            expected: token.lineage().to_string(),
-        }),
-        _ => Ok(()),
-    }
-}
-
-async fn took_part(env: &Env, data: &Arc<DataDir>) -> Result<(), StartError> {
-    let data = data.clone();
-    Ok(env.block(move || data.set_took_part()).await??)
 }
