@@ -19,6 +19,7 @@
 //! 5. `consensus/replica.rs`: the Paxos log of changes.
 //! 6. `membership/planning.rs`, `token.rs` and `forming.rs`: rebalancing plans, join tokens and bootstrap.
 //! 7. `cluster_time/`: the time that the members agree on.
+//! 8. `missed/`: the writes that a node may have missed while it, or a peer, was down.
 
 #[doc(hidden)]
 pub mod cluster_time;
@@ -28,6 +29,8 @@ pub mod consensus;
 pub mod liveness;
 #[doc(hidden)]
 pub mod membership;
+#[doc(hidden)]
+pub mod missed;
 #[doc(hidden)]
 pub mod topology;
 

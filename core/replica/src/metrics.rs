@@ -8,25 +8,21 @@ mod feeds;
 mod overload;
 mod relay;
 mod retries;
-mod runs;
 mod time;
 mod transactions;
-mod value_log;
 mod vnodes;
 mod workers;
 
-use crate::store::StoreMeters;
+use crate::store::{RunMetrics, StoreMeters, ValueLogMetrics};
 use feeds::FeedMetrics;
 use metrics::{
     Counter, Gauge, Histogram, Recorder, Unit, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
 };
 use relay::RelayMetrics;
-use runs::RunMetrics;
 use std::{sync::Arc, time::Duration};
 use time::TimeMetrics;
 use transactions::TransactionMetrics;
-use value_log::ValueLogMetrics;
 use workers::WorkerMetrics;
 
 /// The recorder that receives a node's metrics.

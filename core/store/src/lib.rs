@@ -58,6 +58,8 @@ pub use log_store::LogStore;
 pub use memory::MemoryStore;
 pub use meters::{FullMergeStats, RunStats, StoreMeters, ValueLogStats};
 #[doc(hidden)]
+pub use meters::{RunMetrics, ValueLogMetrics};
+#[doc(hidden)]
 #[expect(deprecated, reason = "the name is released")]
 pub use mutant::Mutant;
 #[expect(deprecated, reason = "the name is released")]

@@ -1,5 +1,11 @@
 //! Metrics of group commits, sorted runs and the value log. The others are in [`StoreStats`](super::StoreStats).
 
+mod runs;
+mod value_log;
+
+pub use runs::RunMetrics;
+pub use value_log::ValueLogMetrics;
+
 use metrics::Histogram;
 use std::time::Duration;
 

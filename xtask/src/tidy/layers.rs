@@ -21,7 +21,10 @@ type Layers = &'static [&'static [&'static str]];
 /// Cargo enforces the order of the crates themselves.
 const CRATES: [(&str, Layers); 5] = [
     ("core/ring/src", &[&["ring", "causal", "routing", "staleness"], &["missed", "quorum"], &["caspaxos"]]),
-    ("core/membership/src", &[&["cluster_time"], &["liveness"], &["consensus", "membership"], &["topology"]]),
+    (
+        "core/membership/src",
+        &[&["cluster_time", "missed"], &["liveness"], &["consensus", "membership"], &["topology"]],
+    ),
     ("core/transport/src", &[&["reply", "score", "window"], &["transport"]]),
     (
         "core/replica/src",

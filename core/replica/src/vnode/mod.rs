@@ -32,7 +32,6 @@ pub mod load;
 pub mod marks;
 #[doc(hidden)]
 pub mod master;
-pub(crate) mod missed;
 pub(crate) mod notify;
 #[doc(hidden)]
 pub mod oversized;
@@ -61,6 +60,7 @@ pub use ledger::{HintLedger, SlotOf};
 pub use lifecycle::{CloseReason, Lifecycle, StateOrigin, VnodeEvent};
 #[doc(hidden)]
 pub use missed::{MissedWrites, StalenessReport};
+pub(crate) use rondel_membership::missed;
 pub use schema::layouts::Layouts;
 #[doc(hidden)]
 pub use service::ErasedService;

@@ -1,6 +1,6 @@
 //! Metrics of the store's value pointer cache and log compression.
 
-use crate::store::ValueLogStats;
+use super::ValueLogStats;
 use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
 
 /// The metrics that publish [`ValueLogStats`].
@@ -14,7 +14,8 @@ pub struct ValueLogMetrics {
 
 impl ValueLogMetrics {
     /// Registers the metrics with the thread's current recorder.
-    pub(super) fn register() -> Self {
+    #[must_use]
+    pub fn register() -> Self {
         describe_gauge!(
             "rondel_core_store_pointer_cache_bytes",
             Unit::Bytes,
@@ -43,6 +44,7 @@ impl ValueLogMetrics {
         }
     }
 
+    /// Publishes the state of the value log.
     pub fn publish(&self, stats: ValueLogStats) {
         self.pointer_cache_bytes.set(stats.pointer_cache_bytes as f64);
         self.pointer_cache_hits.absolute(stats.pointer_cache_hits);

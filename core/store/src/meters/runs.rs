@@ -1,6 +1,6 @@
 //! Metrics of the store's sorted runs, their merges, and the delay of writes.
 
-use crate::store::{FullMergeStats, RunStats};
+use super::{FullMergeStats, RunStats};
 use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
 use std::time::Duration;
 
@@ -28,7 +28,8 @@ pub struct RunMetrics {
 
 impl RunMetrics {
     /// Registers the metrics with the thread's current recorder.
-    pub(super) fn register() -> Self {
+    #[must_use]
+    pub fn register() -> Self {
         let gauge = |name: &'static str, unit: Unit, help: &'static str| {
             describe_gauge!(name, unit, help);
             gauge!(name)
@@ -111,6 +112,7 @@ impl RunMetrics {
         }
     }
 
+    /// Publishes the state of the runs.
     pub fn publish(&self, stats: RunStats, write_delay: Duration) {
         self.runs_max.set(stats.runs_max as f64);
         self.skipped_entries.absolute(stats.skipped_entries);
@@ -129,6 +131,7 @@ impl RunMetrics {
         self.write_delay.set(write_delay.as_secs_f64());
     }
 
+    /// Publishes the state of full merges.
     pub fn publish_full_merges(&self, stats: FullMergeStats) {
         self.full_merges.absolute(stats.completed);
         self.full_merge_left_bytes.set(stats.left_bytes as f64);

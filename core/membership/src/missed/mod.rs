@@ -4,7 +4,7 @@
 //! stalls, hears that a peer marked it down, or sees a member go down or come up. [`MissedWrites`] combines the
 //! [state machines](rondel_ring::missed) that track what follows under one lock.
 
-pub(crate) use rondel_ring::missed::{
+pub use rondel_ring::missed::{
     discovery::{HintReport, Round},
     presumed::DownMember,
 };
@@ -31,7 +31,6 @@ const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 const CATCH_UP_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct MissedWrites {
     /// The node is current, no hints are held for it, and all ranges are compared. A fast path, since every fetch
     /// checks.
@@ -44,7 +43,7 @@ pub struct MissedWrites {
     ran_ms: AtomicU64,
     known: Mutex<HintKnowledge>,
     /// Notified when the node becomes possibly stale.
-    pub(crate) doubted: Notify,
+    pub doubted: Notify,
 }
 
 #[derive(Debug)]
@@ -88,23 +87,22 @@ impl HintKnowledge {
 
 /// The staleness report that an owner attaches to a response.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct StalenessReport {
     /// The owner is possibly stale: it does not yet know which nodes hold hints for it.
-    pub(crate) is_unsure: bool,
+    pub is_unsure: bool,
     /// The owner has not been compared with all other owners since its last absence.
-    pub(crate) is_uncompared: bool,
+    pub is_uncompared: bool,
     /// The nodes that hold hints for the owner in the key's range.
-    pub(crate) keepers: Vec<NodeId>,
+    pub keepers: Vec<NodeId>,
     /// The hints are for this owner only, so the other owners have the writes.
-    pub(crate) is_alone: bool,
+    pub is_alone: bool,
     /// That holds only for the first of `keepers`, which is down.
-    pub(crate) is_alone_on_first: bool,
+    pub is_alone_on_first: bool,
 }
 
 impl StalenessReport {
     /// Whether the other owners have the writes for which `holder` has hints.
-    pub(crate) fn is_alone_on(&self, holder: NodeId) -> bool {
+    pub fn is_alone_on(&self, holder: NodeId) -> bool {
         self.is_alone || self.is_alone_on_first && self.keepers.first() == Some(&holder)
     }
 }
@@ -164,7 +162,7 @@ impl MissedWrites {
     }
 
     /// Returns whether the node restarted within `within`, losing the state of its writes in flight.
-    pub(crate) fn has_started_anew_within(&self, within: Duration, now: Instant) -> bool {
+    pub fn has_started_anew_within(&self, within: Duration, now: Instant) -> bool {
         !self.is_first_run && now.saturating_duration_since(self.started) < within
     }
 
@@ -187,7 +185,7 @@ impl MissedWrites {
     }
 
     /// Returns the staleness report for `at`, or `None` if no missed write is known or suspected there.
-    pub(crate) fn lacks(&self, at: Arcs, now: Instant) -> Option<StalenessReport> {
+    pub fn lacks(&self, at: Arcs, now: Instant) -> Option<StalenessReport> {
         let stood_still = self.has_stood_still(now);
         if self.is_clear.load(Ordering::Acquire) && !stood_still {
             return None;
@@ -212,7 +210,7 @@ impl MissedWrites {
     }
 
     /// Returns the ranges in which a missed write is known or suspected.
-    pub(crate) fn incomplete(&self, now: Instant) -> Arcs {
+    pub fn incomplete(&self, now: Instant) -> Arcs {
         if self.has_stood_still(now) {
             return Arcs::ALL;
         }
@@ -227,7 +225,7 @@ impl MissedWrites {
 
     /// Counts the times that this node may have missed writes. Returns `None` while it is possibly stale or hints for
     /// `at` are pending.
-    pub(crate) fn times_away(&self, at: Arcs, now: Instant) -> Option<u64> {
+    pub fn times_away(&self, at: Arcs, now: Instant) -> Option<u64> {
         let may_lack = |lack: &StalenessReport| lack.is_unsure || !lack.keepers.is_empty();
         let known = self.lacks(at, now).is_none_or(|lack| !may_lack(&lack)).then(|| self.known.lock())?;
         Some(known.discovery.generation() + known.comparisons.after_absence.events)
@@ -256,38 +254,38 @@ impl MissedWrites {
     }
 
     /// Returns the ranges not compared with all other owners since the last absence.
-    pub(crate) fn uncompared(&self) -> Arcs {
+    pub fn uncompared(&self) -> Arcs {
         self.known.lock().uncompared()
     }
 
     /// Begins a comparison with the other owners. Returns `None` if none is due, or while the
     /// node is possibly stale and so may still miss writes.
-    pub(crate) fn to_compare(&self) -> Option<ComparisonStart> {
+    pub fn to_compare(&self) -> Option<ComparisonStart> {
         let known = self.known.lock();
         known.comparisons.begin().filter(|_| !known.discovery.is_possibly_stale())
     }
 
     /// Records a comparison with all other owners after `since`, in all ranges but `except`.
-    pub(crate) fn compared(&self, since: ComparisonStart, except: Arcs) {
+    pub fn compared(&self, since: ComparisonStart, except: Arcs) {
         let mut known = self.known.lock();
         known.comparisons.finish(since, except);
         self.publish(&mut known);
     }
 
     /// Returns the next round of hint discovery, if one is needed.
-    pub(crate) fn round(&self) -> Option<Round> {
+    pub fn round(&self) -> Option<Round> {
         let known = self.known.lock();
         known.is_behind().then(|| known.discovery.next_round())
     }
 
     /// Returns the members that are known or presumed to hold hints for this node.
-    pub(crate) fn hint_holders(&self) -> Vec<NodeId> {
+    pub fn hint_holders(&self) -> Vec<NodeId> {
         self.known.lock().hints().map(|(node, _)| node).collect()
     }
 
     /// Applies the reports of the members that are up; `None` is a member that did not respond. `down` lists all
     /// others.
-    pub(crate) fn heard(&self, round: Round, reports: &Reports, down: &[DownMember], now: Instant) {
+    pub fn heard(&self, round: Round, reports: &Reports, down: &[DownMember], now: Instant) {
         let mut known = self.known.lock();
         known.down = down.iter().map(|member| member.node).collect();
         let was_down = known.discovery.apply(round, reports, now);
