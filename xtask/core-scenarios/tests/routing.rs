@@ -250,6 +250,42 @@ fn writes_to_a_register_avoid_a_coordinator_behind_a_slow_link() {
 }
 
 #[test]
+fn reads_of_a_busy_register_do_not_starve_behind_a_slow_link() {
+    for (distant, one_way_ms) in [(0, 150), (2, 150), (2, 75)] {
+        run(3, async |cluster| {
+            let owners = cluster.owners_of(Flag::position(KEY.as_bytes()));
+            let one_way = Duration::from_millis(one_way_ms);
+            let slow = Link { latency_min: one_way, latency_max: one_way, ..Link::perfect() };
+            for other in owners.iter().copied().filter(|owner| *owner != owners[distant]) {
+                cluster.control().net().set_link(owners[distant], other, slow.clone());
+                cluster.control().net().set_link(other, owners[distant], slow.clone());
+            }
+
+            let near = cluster.node(owners[1]).await.registers::<Flag>();
+            let writes = async {
+                loop {
+                    near.set(KEY, &Flag {}).await.unwrap();
+                    cluster.control().sleep(Duration::from_millis(70)).await;
+                }
+            };
+            let far = cluster.node(owners[distant]).await.registers::<Flag>();
+            let reads = async {
+                for _ in 0..5 {
+                    cluster.control().sleep(Duration::from_secs(3)).await;
+                    assert!(far.get(KEY).await.unwrap().is_some());
+                }
+            };
+
+            tokio::select! {
+                biased;
+                () = reads => {}
+                () = writes => {}
+            }
+        });
+    }
+}
+
+#[test]
 fn a_missed_quorum_names_the_members() {
     run(3, async |cluster| {
         let visits = cluster.node(0).await.table::<Visits>();

@@ -32,6 +32,8 @@ use std::{sync::Arc, time::Duration};
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(100));
 /// How long a round waits for a newer cluster state that an acceptor has revealed.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+/// A coordinator that has lost this many rounds, over at least this time, has a rival that is nearer to the majority.
+const OUTRUN_AFTER: (u32, Duration) = (2, Duration::from_millis(250));
 
 /// Operations that take effect together, in order.
 pub(super) struct Batch<'a> {
@@ -101,6 +103,7 @@ impl<'a> Batch<'a> {
     pub(super) async fn commit(&mut self) -> Result<EvaluatedBatch, RegisterError> {
         let shared = self.shared;
         let env = &shared.env;
+        let began = env.now();
         let mut preemptions = 0;
         let mut failing_since = None;
         let error = loop {
@@ -113,6 +116,13 @@ impl<'a> Batch<'a> {
                 Err(Obstacle::Fatal(error)) => break error,
                 Err(Obstacle::Preempted) => {
                     shared.metrics.registers.preempted.increment(1);
+                    // It would lose every round while the key is busy. Its senders can still turn to the rival.
+                    let is_outrun = preemptions + 1 >= OUTRUN_AFTER.0
+                        && env.now() >= began + OUTRUN_AFTER.1 * env.lag().slowdown();
+                    if is_outrun && self.attempts.is_empty() {
+                        break RegisterError::Unavailable;
+                    }
+
                     // The first refusal usually only means that this node's rounds were behind.
                     if preemptions > 0 {
                         let limit = BACKOFF.pause_after(preemptions);
