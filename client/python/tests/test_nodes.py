@@ -89,6 +89,17 @@ def test_a_write_leaves_a_frozen_node(start_node: StartNode) -> None:
     assert len(frozen.bodies("put")) == 1
 
 
+def test_a_frozen_node_is_avoided_before_its_probe_times_out(
+    start_node: StartNode, caplog: pytest.LogCaptureFixture
+) -> None:
+    frozen = start_node(freeze)
+    with rondel.connect([frozen.url, start_node(echo).url], discover=False, timeout=3600) as client:
+        for _ in range(2):
+            client.bucket("b").set("k", 1, context=rondel.Context("AA=="))
+
+    assert f"avoiding {frozen.url}: it leaves a call and a probe unanswered" in caplog.messages
+
+
 def test_a_cancelled_call_counts_against_a_silent_node(start_node: StartNode) -> None:
     frozen = start_node(freeze)
 

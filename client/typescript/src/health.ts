@@ -63,6 +63,11 @@ export class Health {
     if (isSilent && this.#state === UP) this.#change(SUSPECT, nowMs, "a call was cancelled while the node was silent");
   }
 
+  recordSilence(nowMs: number, probedAtMs: number): void {
+    if (this.answeredAtMs < probedAtMs && this.#state === UP)
+      this.#change(SUSPECT, nowMs, "it leaves a call and a probe unanswered");
+  }
+
   recordListing(nowMs: number, isAvailable: boolean): void {
     this.#isAvailable = isAvailable;
     this.#change(this.#state, nowMs, "the cluster calls it unavailable");

@@ -26,7 +26,7 @@ export const PROBE_TIMEOUT_MS = 2000;
 /** A healthy but distant node connects, and answers a probe, within this time. */
 const PROBE_TIMEOUT_MIN_MS = 500;
 /** A request that has waited this long, or a sixth of its time, starts a check of its node. */
-const CHECK_AFTER_MS = 250;
+const CHECK_AFTER_MS = 200;
 const CHECK_INTERVAL_MS = 1000;
 /** How long a request that can't be repeated waits at a stalled node. */
 const PATIENCE_MS = 4000;
@@ -85,7 +85,7 @@ export class StallDetector {
 
     const isOutrun = isQuickRead(pending.request) && (await this.#isServedElsewhere(sent, timeoutMs)) && pending.sent;
     if (!isOutrun) {
-      if (peers.length > 0 && pending.sent) await this.#endpoint.probe(timeoutMs);
+      if (peers.length > 0 && pending.sent) await this.#probe(timeoutMs);
       return;
     }
 
@@ -94,6 +94,18 @@ export class StallDetector {
     if (health.answeredAtMs < pending.beganAtMs)
       health.recordFailure(nowMs, "it is silent, while another node answers");
     else health.recordRefusal(nowMs, "timeout");
+  }
+
+  /** Further calls must not pile up at a frozen node until the probe times out. */
+  async #probe(timeoutMs: number): Promise<void> {
+    const { health } = this.#endpoint;
+    const probedAtMs = performance.now();
+    const timer = setTimeout(() => {
+      health.recordSilence(performance.now(), probedAtMs);
+    }, CHECK_AFTER_MS).unref();
+
+    await this.#endpoint.probe(timeoutMs);
+    clearTimeout(timer);
   }
 
   async #isServedElsewhere(sent: RawRequest, timeoutMs: number): Promise<boolean> {

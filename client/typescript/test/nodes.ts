@@ -94,6 +94,18 @@ describe("the choice of nodes", () => {
     }
   });
 
+  it("avoids a frozen node before its probe times out", async (test) => {
+    const frozen = await mock(test, silence);
+    const warnings: string[] = [];
+    const logger = { ...quiet, warn: (message: string) => warnings.push(message) };
+    const options = { timeoutMs: 3_600_000, logger };
+    const bucket = connect([frozen.url, (await mock(test, written)).url], options).bucket("b");
+
+    for (let round = 0; round < 2; round += 1) await bucket.set("k", 1, { context: "AA==" });
+
+    assert.match(warnings.join("\n"), /it leaves a call and a probe unanswered/);
+  });
+
   it("counts a cancelled call against a silent node", async (test) => {
     const frozen = await mock(test, silence);
     const counter = connect([frozen.url, (await mock(test, noContent)).url]).counter("b", "k");

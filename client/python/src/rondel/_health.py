@@ -65,6 +65,10 @@ class Health:
         if is_silent and self._state is State.UP:
             self._change(State.SUSPECT, now, "a call was cancelled while the node was silent")
 
+    def record_silence(self, now: float, probed_at: float) -> None:
+        if self.answered_at < probed_at and self._state is State.UP:
+            self._change(State.SUSPECT, now, "it leaves a call and a probe unanswered")
+
     def record_listing(self, now: float, *, is_available: bool) -> None:
         self._is_available = is_available
         self._change(self._state, now, "the cluster calls it unavailable")

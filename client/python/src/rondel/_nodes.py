@@ -27,7 +27,9 @@ PROBE_TIMEOUT_S = 2.0
 #: A healthy but distant node connects, and answers a probe, within this time.
 PROBE_TIMEOUT_MIN_S = 0.5
 #: A request that has waited this long, or its share of the deadline, starts a check of its node.
-CHECK_AFTER_S = 0.25
+CHECK_AFTER_S = 0.2
+#: How often the request then looks at the result.
+VERDICT_INTERVAL_S = 0.05
 CHECK_INTERVAL_S = 1.0
 #: How long a request that can't be repeated waits at a stalled node.
 PATIENCE_S = 4.0
@@ -47,9 +49,13 @@ class BackgroundJob:
         self._delay_s = delay_s
         self._timer: threading.Timer | None = None
 
+    @property
+    def is_running(self) -> bool:
+        return self._timer is not None and self._timer.is_alive()
+
     def start(self, function: Callable[[], None]) -> None:
         self.started_at = time.monotonic()
-        if self._timer and self._timer.is_alive():
+        if self.is_running:
             return
 
         timer = self._timer = threading.Timer(self._delay_s, function)
@@ -118,7 +124,11 @@ class Nodes:
         if len(self.all) == 1:
             # The address may be that of a balancer, which sends another connection to another node.
             return step.attempt_s if step.watch is Watch.RIVAL else math.inf
-        return math.inf if step.watch is Watch.NONE else min(step.attempt_s, CHECK_AFTER_S)
+        if step.watch is Watch.NONE:
+            return math.inf
+
+        is_new = time.monotonic() < step.began_at + CHECK_AFTER_S
+        return min(step.attempt_s, CHECK_AFTER_S if is_new else VERDICT_INTERVAL_S)
 
     def is_stalled(self, step: Send) -> bool:
         """Returns whether to give up on a waiting request. It may start a check, but never blocks."""
@@ -133,6 +143,10 @@ class Nodes:
 
         # Checks of reads have their own turn, since a probe passes on a node that was just cut off.
         job = self._job(node, Watch.RIVAL if step.watch is Watch.RIVAL else Watch.PROBE)
+        # Further calls must not pile up at a frozen node until the probe times out.
+        if step.watch is not Watch.RIVAL and job.is_running and now >= job.started_at + CHECK_AFTER_S:
+            node.health.record_silence(now, job.started_at)
+
         is_busy = step.watch is not Watch.RIVAL and now - node.health.answered_at < CHECK_AFTER_S
         if not is_busy and now >= job.started_at + CHECK_INTERVAL_S:
             job.start(functools.partial(self._check, step))
