@@ -145,6 +145,16 @@ pub enum Peek {
     Unknown,
 }
 
+/// The result of a read that loads a row only up to a size.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "a row is loaded or not, and callers must handle both")]
+pub enum BoundedRow {
+    /// The row, or `None` if it is absent. It may exceed the size if it was in memory, or is stored with its key.
+    Loaded(Option<Bytes>),
+    /// The row has about this many bytes, and has not been read.
+    TooLarge(usize),
+}
+
 /// The bounds of a range scan, and the size limits for one slice of it.
 #[derive(Debug, Clone)]
 pub struct RangeQuery {
@@ -509,6 +519,23 @@ pub trait Store: Send + Sync + 'static {
     ) -> BoxFuture<Result<Vec<Option<Bytes>>, StoreError>> {
         let read = self.read(rows);
         Box::pin(async move { row_reader::take_within(read.await?.into_iter().map(Ok), bytes_max) })
+    }
+
+    /// Like [`Store::look`], but reports only the size of a row that has more than `bytes_max`.
+    fn look_bounded(&self, at: &RowKey, bytes_max: usize) -> Option<BoundedRow> {
+        let _ = bytes_max;
+        self.look(at).map(BoundedRow::Loaded)
+    }
+
+    /// Like [`Store::read`], but reports only the size of each row that has more than `bytes_max`.
+    fn read_bounded(
+        &self,
+        rows: Vec<RowKey>,
+        bytes_max: usize,
+    ) -> BoxFuture<Result<Vec<BoundedRow>, StoreError>> {
+        let _ = bytes_max;
+        let read = self.read(rows);
+        Box::pin(async move { Ok(read.await?.into_iter().map(BoundedRow::Loaded).collect()) })
     }
 
     /// Returns one slice of a range scan, as of some instant during the call.

@@ -14,9 +14,9 @@
 //! [`Admission`] control bounds memory and log size. The log itself never waits for a flush.
 
 use super::{
-    Admission, ChangedKeys, FullMergeStats, Lsn, OpenError, Peek, Progress, RangeQuery, RowKey, RunStats,
-    ScanSlice, SequenceCursor, Slice, Store, StoreConfig, StoreError, StoreOptions, StoreStats, TableId,
-    UntrackedError, ValueFilter, ValueLogStats, Write,
+    Admission, BoundedRow, ChangedKeys, FullMergeStats, Lsn, OpenError, Peek, Progress, RangeQuery, RowKey,
+    RunStats, ScanSlice, SequenceCursor, Slice, Store, StoreConfig, StoreError, StoreOptions, StoreStats,
+    TableId, UntrackedError, ValueFilter, ValueLogStats, Write,
     files::StoreFiles,
     gaps::{Gap, Gaps},
     hash_tree::{CellSums, SumChange},
@@ -417,6 +417,22 @@ impl Store for LogStore {
     fn read(&self, rows: Vec<RowKey>) -> BoxFuture<Result<Vec<Option<Bytes>>, StoreError>> {
         let reads_items = rows.iter().any(|at| at.table.holds_rows());
         self.log.read_past_corruption(reads_items, move |log| log.serving.read(rows.clone()))
+    }
+
+    fn look_bounded(&self, at: &RowKey, bytes_max: usize) -> Option<BoundedRow> {
+        // The reader pool repeats a read that has failed, and handles the error.
+        self.log.serving.view.look_bounded(at, bytes_max).ok()
+    }
+
+    fn read_bounded(
+        &self,
+        rows: Vec<RowKey>,
+        bytes_max: usize,
+    ) -> BoxFuture<Result<Vec<BoundedRow>, StoreError>> {
+        let reads_items = rows.iter().any(|at| at.table.holds_rows());
+        self.log.read_past_corruption(reads_items, move |log| {
+            log.serving.in_readers(rows.clone(), move |view, rows| view.read_bounded(rows, bytes_max))
+        })
     }
 
     fn read_within(

@@ -186,11 +186,20 @@ impl Serving {
         self: &Arc<Self>,
         rows: Vec<RowKey>,
     ) -> BoxFuture<Result<Vec<Option<Bytes>>, StoreError>> {
+        self.in_readers(rows, View::read)
+    }
+
+    /// Divides rows among the readers, and returns the results in order.
+    pub(super) fn in_readers<T: Send + 'static>(
+        self: &Arc<Self>,
+        rows: Vec<RowKey>,
+        read: impl Fn(&View, &[RowKey]) -> Result<Vec<T>, StoreError> + Copy + Send + Sync + 'static,
+    ) -> BoxFuture<Result<Vec<T>, StoreError>> {
         let this = Arc::clone(self);
         Box::pin(async move {
             let share = rows.len().div_ceil(READERS_PER_CALL_MAX).max(1);
             let shares = rows.chunks(share).map(<[RowKey]>::to_vec);
-            let reads: Vec<_> = shares.map(|rows| this.in_reader(move |view| view.read(&rows))).collect();
+            let reads: Vec<_> = shares.map(|rows| this.in_reader(move |view| read(view, &rows))).collect();
 
             let mut values = Vec::with_capacity(rows.len());
             for read in join_all(reads).await {

@@ -169,6 +169,10 @@ impl Play {
                 if let Some(row) = self.store.look(&at) {
                     assert_eq!(row, expected, "look {at:?}");
                 }
+                match self.store.read_bounded(vec![at.clone()], 0).await.unwrap().remove(0) {
+                    crate::BoundedRow::Loaded(row) => assert_eq!(row, expected, "bounded read {at:?}"),
+                    crate::BoundedRow::TooLarge(_) => assert!(expected.is_some(), "the size of {at:?}"),
+                }
                 assert_eq!(self.store.read(vec![at.clone()]).await.unwrap(), [expected], "read {at:?}");
             }
         }

@@ -2,7 +2,7 @@
 
 use super::{UNREADABLE, View, ViewState};
 use crate::{
-    Lsn, RowKey, StoreError, ValueLogStats,
+    BoundedRow, Lsn, RowKey, StoreError, ValueLogStats,
     files::Snapshots,
     key,
     log::values::NotNow,
@@ -26,6 +26,33 @@ pub(super) enum InMemory {
     Row(Option<Bytes>),
     /// A value pointer, and the patch that applies to its value.
     Elsewhere(Place, Option<Bytes>),
+}
+
+/// The result of a lookup that loads a value only up to a size.
+enum Lookup {
+    Absent,
+    /// The row, and the LSN as of which it was read.
+    Row(Lsn, Bytes),
+    TooLarge(usize),
+}
+
+impl Lookup {
+    fn into_row(self) -> Option<(Lsn, Bytes)> {
+        match self {
+            Self::Absent => None,
+            Self::Row(since, row) => Some((since, row)),
+            Self::TooLarge(_) => unreachable!("the lookup had no bound"),
+        }
+    }
+}
+
+impl BoundedRow {
+    fn into_row(self) -> Option<Bytes> {
+        match self {
+            Self::Loaded(row) => row,
+            Self::TooLarge(_) => unreachable!("the read had no bound"),
+        }
+    }
 }
 
 impl ViewState {
@@ -67,6 +94,25 @@ impl View {
         take_within(overlapped, bytes_max)
     }
 
+    /// Reads the current rows, but only the size of each value that has more than `bytes_max`. Blocks.
+    pub(crate) fn read_bounded(
+        &self,
+        rows: &[RowKey],
+        bytes_max: usize,
+    ) -> Result<Vec<BoundedRow>, StoreError> {
+        if let [only] = rows {
+            return Ok(vec![self.read_one_bounded(only, bytes_max)?]);
+        }
+
+        let overlapped = rows.chunks(READS_IN_FLIGHT).flat_map(|some| {
+            let started: Vec<_> = some.iter().map(|at| self.start_read(at).map(BoundedRow::Loaded)).collect();
+            some.iter()
+                .zip(started)
+                .map(|(at, row)| row.or_else(|NotNow| self.read_one_bounded(at, bytes_max)))
+        });
+        overlapped.collect()
+    }
+
     /// Returns a small row if it is in memory or in the page cache, and otherwise starts its disk read.
     fn start_read(&self, at: &RowKey) -> Result<Option<Bytes>, NotNow> {
         let key = key::encode(at);
@@ -74,9 +120,14 @@ impl View {
             return Ok(row);
         }
 
-        let Some((since, row)) = self.without_waiting(at, READ_NOW_BYTES_MAX)? else { return Ok(None) };
-        self.fill(key, &Some(row.clone()), since);
-        Ok(Some(row))
+        match self.without_waiting(at, READ_NOW_BYTES_MAX as usize)? {
+            Lookup::Absent => Ok(None),
+            Lookup::TooLarge(_) => Err(NotNow),
+            Lookup::Row(since, row) => {
+                self.fill(key, &Some(row.clone()), since);
+                Ok(Some(row))
+            }
+        }
     }
 
     fn in_memory(&self, key: &[u8]) -> Option<Option<Bytes>> {
@@ -87,27 +138,36 @@ impl View {
     }
 
     fn read_one(&self, at: &RowKey) -> Result<Option<Bytes>, StoreError> {
+        self.read_one_bounded(at, usize::MAX).map(BoundedRow::into_row)
+    }
+
+    fn read_one_bounded(&self, at: &RowKey, bytes_max: usize) -> Result<BoundedRow, StoreError> {
         let key = key::encode(at);
         if let Some(row) = self.in_memory(&key) {
-            return Ok(row);
+            return Ok(BoundedRow::Loaded(row));
         }
         if let Some((since, row)) = self.by_pointer(at, |key, place| self.value_at(key, place))? {
             self.fill(key, &Some(row.clone()), since);
-            return Ok(Some(row));
+            return Ok(BoundedRow::Loaded(Some(row)));
         }
-        let Some((since, row)) = self.stored_row(&key, |place| self.value_at(&key, place))? else {
-            return Ok(None);
+        let (since, row) = match self.look_up_row(&key, bytes_max, |place| self.value_at(&key, place))? {
+            Lookup::Absent => return Ok(BoundedRow::Loaded(None)),
+            Lookup::TooLarge(bytes) => return Ok(BoundedRow::TooLarge(bytes)),
+            Lookup::Row(since, row) => (since, row),
         };
         // Cached rows are trusted, so never cache a corrupt one. It fails again on every read.
         if !at.table.holds_rows() || Row::is_sound(at, &row) {
             self.fill(key, &Some(row.clone()), since);
         }
-        Ok(Some(row))
+        Ok(BoundedRow::Loaded(Some(row)))
     }
 
     /// Reads the current row if it is small, and in the page cache.
     pub(crate) fn read_now(&self, at: &RowKey) -> Option<Bytes> {
-        self.without_waiting(at, READ_NOW_BYTES_MAX).ok()?.map(|(_, row)| row)
+        match self.without_waiting(at, READ_NOW_BYTES_MAX as usize) {
+            Ok(Lookup::Row(_, row)) => Some(row),
+            Ok(Lookup::Absent | Lookup::TooLarge(_)) | Err(NotNow) => None,
+        }
     }
 
     /// Returns a verified row through a pointer in memory, and the LSN as of which it was read.
@@ -148,30 +208,37 @@ impl View {
         }
     }
 
-    /// Returns a verified row from the page cache, unless its value is a log record of more than `bytes_max`.
-    fn without_waiting(&self, at: &RowKey, bytes_max: u32) -> Result<Option<(Lsn, Bytes)>, NotNow> {
+    /// Returns a verified row from the page cache, unless its value is in the log and has more than `bytes_max`.
+    fn without_waiting(&self, at: &RowKey, bytes_max: usize) -> Result<Lookup, NotNow> {
         let values = self.values.as_ref().ok_or(NotNow)?;
-        if let Some(found) = self.by_pointer(at, |key, place| values.read_now(key, place))? {
-            return Ok(Some(found));
+        if let Some((since, row)) = self.by_pointer(at, |key, place| values.read_now(key, place))? {
+            return Ok(Lookup::Row(since, row));
         }
 
         let key = key::encode(at);
-        let value_at =
-            |place: Place| if place.bytes <= bytes_max { values.read_now(&key, place) } else { Err(NotNow) };
-        match self.stored_row(&key, value_at)? {
-            Some((_, row)) if at.table.holds_rows() && !Row::is_sound(at, &row) => Err(NotNow),
+        match self.look_up_row(&key, bytes_max, |place| values.read_now(&key, place))? {
+            Lookup::Row(_, row) if at.table.holds_rows() && !Row::is_sound(at, &row) => Err(NotNow),
             found => Ok(found),
         }
     }
 
     /// Reads the current row if it is in the page cache.
     pub(crate) fn look(&self, at: &RowKey) -> Result<Option<Bytes>, NotNow> {
-        let Some((since, row)) = self.without_waiting(at, u32::MAX)? else { return Ok(None) };
+        self.look_bounded(at, usize::MAX).map(BoundedRow::into_row)
+    }
+
+    /// As [`View::look`], but reads only the size of a value that has more than `bytes_max`.
+    pub(crate) fn look_bounded(&self, at: &RowKey, bytes_max: usize) -> Result<BoundedRow, NotNow> {
+        let (since, row) = match self.without_waiting(at, bytes_max)? {
+            Lookup::Absent => return Ok(BoundedRow::Loaded(None)),
+            Lookup::TooLarge(bytes) => return Ok(BoundedRow::TooLarge(bytes)),
+            Lookup::Row(since, row) => (since, row),
+        };
         // Sampling caches hot rows quickly, while cold rows evict little.
         if self.looks.fetch_add(1, Relaxed).is_multiple_of(LOOKS_TO_CACHE) {
             self.fill(key::encode(at), &Some(row.clone()), since);
         }
-        Ok(Some(row))
+        Ok(BoundedRow::Loaded(Some(row)))
     }
 
     /// Returns the current row, and the LSN as of which it was read. Blocks.
@@ -180,6 +247,15 @@ impl View {
         key: &Bytes,
         value_at: impl Fn(Place) -> Result<Option<Bytes>, E>,
     ) -> Result<Option<(Lsn, Bytes)>, E> {
+        self.look_up_row(key, usize::MAX, value_at).map(Lookup::into_row)
+    }
+
+    fn look_up_row<E: ReadMode>(
+        &self,
+        key: &Bytes,
+        bytes_max: usize,
+        value_at: impl Fn(Place) -> Result<Option<Bytes>, E>,
+    ) -> Result<Lookup, E> {
         let mut before = None;
         // Each retry means that the row was rewritten concurrently.
         loop {
@@ -189,32 +265,39 @@ impl View {
             };
             let is_flushed = found.is_none();
             let (place, patch) = match found {
-                Some(InMemory::Row(row)) => return Ok(row.map(|row| (since, row))),
+                Some(InMemory::Row(row)) => {
+                    return Ok(row.map_or(Lookup::Absent, |row| Lookup::Row(since, row)));
+                }
                 Some(InMemory::Elsewhere(place, patch)) => (place, patch),
                 None => {
                     if tables.deny(key) {
-                        return Ok(None);
+                        return Ok(Lookup::Absent);
                     }
                     let Some(stored) = self.look_up::<E>(&tables, key)? else {
                         self.fill(key.clone(), &None, since);
-                        return Ok(None);
+                        return Ok(Lookup::Absent);
                     };
                     match InFile::decode(key, &stored) {
-                        InFile::Here(value) => return Ok(Some((since, stored.slice_ref(value)))),
+                        InFile::Here(value) => return Ok(Lookup::Row(since, stored.slice_ref(value))),
                         InFile::There(place, _) => (place, None),
                         InFile::Patched(place, patch) => (place, Some(stored.slice_ref(patch))),
                     }
                 }
             };
+            let bytes = place.bytes as usize + patch.as_ref().map_or(0, Bytes::len);
+            if bytes > bytes_max {
+                return Ok(Lookup::TooLarge(bytes));
+            }
+
             if let Some(value) = value_at(place)? {
                 if is_flushed && patch.is_none() {
                     self.pointer_misses.fetch_add(1, Relaxed);
                     self.cache_pointer(key, place, &tables);
                 }
-                return Ok(Some((since, patched(value, patch.as_ref()))));
+                return Ok(Lookup::Row(since, patched(value, patch.as_ref())));
             }
             if before == Some(place) {
-                return Ok(Some((since, UNREADABLE)));
+                return Ok(Lookup::Row(since, UNREADABLE));
             }
             before = Some(place);
         }
