@@ -1,4 +1,4 @@
-//! Models of registers, transactions, entities, indexes, vnodes and replica moves (see their pages in docs/internals), checked exhaustively with `stateright`.
+//! Models of registers, transactions, entities, indexes, vnodes, replica moves and memory (see their pages in docs/internals), checked exhaustively with `stateright`.
 //!
 //! Registers are linearizable, so each access is one step. No step has to happen, which covers pauses and crashes.
 //! Each model has a `Rule` enum, and the checker must find a failure without any one of the rules.
@@ -13,6 +13,7 @@ mod outboxes;
 mod pointers;
 mod queues;
 mod replica_moves;
+mod row_memory;
 mod sends;
 mod snapshots;
 mod vnode_moves;
