@@ -19,7 +19,7 @@ use rondel_core::{
     causal::{Dot, Entries as _, Hlc},
     message,
     proto::{Msg, id::RequestId},
-    request::{Options, RequestError, RequestOrigin},
+    request::{Options, RequestError, RequestOrigin, keep_row_memory},
     vnode::{Ctx, Handle, Merged, Refusal, Registry, StoredItem},
 };
 use std::time::Duration;
@@ -59,7 +59,8 @@ impl Client {
         let deadline = self.deadline(writes.timeout);
 
         let origin = RequestOrigin::current();
-        let was_found = self.try_touch(bucket, key, ttl, writes, &origin).await?;
+        // The update carries the object that was read.
+        let was_found = keep_row_memory(self.try_touch(bucket, key, ttl, writes, &origin)).await?;
 
         if let Some((call, _)) = origin.attempt().filter(|(_, number)| number.get() > 1) {
             if props.is_consistent() && !was_found {

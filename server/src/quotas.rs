@@ -242,6 +242,13 @@ impl Quotas {
         self.0.rates.check(user, self.rate_limits(who)).map_err(|beyond| exceeded(user, beyond))
     }
 
+    /// As [`Self::check_rate`], for a request that has been counted against the limit on requests.
+    pub(crate) fn check_bandwidth(&self, who: &Principal, bandwidth: u64) -> Result<(), QuotaError> {
+        let user = who.user().unwrap_or(GUEST);
+        let limits = Limits { requests: None, bytes: Some(bandwidth) };
+        self.0.rates.check(user, limits).map_err(|beyond| exceeded(user, beyond))
+    }
+
     /// Whether a client's user has a limit on its request rate or its bandwidth.
     pub(crate) fn is_rate_limited(&self, who: &Principal) -> bool {
         let limits = self.rate_limits(who);

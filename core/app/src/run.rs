@@ -184,6 +184,8 @@ impl App {
         let builder = Cluster::builder(env.clone(), settings.node).recorder(recorder.clone());
         let builder = builder.worker("operator-gauges", move |node| gauges::run(node, recorder.clone()));
         let builder = builder.seed_hosts(settings.seeds).store_options(settings.store_options);
+        let builder =
+            settings.row_memory_bytes.into_iter().fold(builder, rondel_core::node::Builder::row_memory_bytes);
         let builder = self.parts.into_iter().fold(builder, |node, part| part(node));
         let cluster = tokio::select! {
             biased;

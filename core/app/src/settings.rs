@@ -59,6 +59,7 @@ const STORE_SETTINGS: [(&str, &str, &str); 2] = [
 pub(crate) struct Settings {
     pub(crate) node: NodeConfig,
     pub(crate) store_options: StoreOptions,
+    pub(crate) row_memory_bytes: Option<usize>,
     /// Names a setting that is accepted but has no effect.
     pub(crate) warning: Option<String>,
     pub(crate) http: Option<SocketAddr>,
@@ -100,6 +101,7 @@ impl Settings {
         Self {
             node,
             store_options: StoreOptions::default(),
+            row_memory_bytes: None,
             warning: None,
             http: None,
             advertised: None,
@@ -343,6 +345,7 @@ impl Layers {
         }
         settings.node.lanes = resources.threads();
         settings.node.store = resources.store();
+        settings.row_memory_bytes = Some(resources.row_memory_bytes());
         settings.store_options.pointer_cache_bytes = Some(resources.pointer_cache_bytes());
 
         settings.warning = match self.given("store-runs").filter(|_| offers(own_flags, "store-runs")) {

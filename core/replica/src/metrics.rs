@@ -5,6 +5,7 @@
 
 mod entities;
 mod feeds;
+mod memory;
 mod overload;
 mod relay;
 mod retries;
@@ -97,6 +98,7 @@ pub struct Metrics {
     pub registers: RegisterMetrics,
     pub value_log: ValueLogMetrics,
     pub runs: RunMetrics,
+    pub memory: memory::MemoryMetrics,
     pub relay: RelayMetrics,
     pub workers: WorkerMetrics,
     pub feeds: FeedMetrics,
@@ -200,6 +202,7 @@ impl Metrics {
                 registers: of_registers(),
                 value_log: ValueLogMetrics::register(),
                 runs: RunMetrics::register(),
+                memory: memory::MemoryMetrics::register(),
                 relay: RelayMetrics::register(),
                 workers: WorkerMetrics::register(recorder),
                 feeds: FeedMetrics::register(),

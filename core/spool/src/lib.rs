@@ -4,14 +4,18 @@
 //! [`Budget`] therefore has two halves. *Buffer memory* may wait for a client; a request that finds none uses the
 //! [`Spool`] instead. *Working memory* is held only while the node itself is at work, so requests can queue for it.
 //! Each client gets only a share of that.
+//!
+//! A [`RowBudget`] is working memory for stored rows, whose size a request does not show.
 
 mod budget;
 mod file;
+mod rows;
 mod shares;
 mod spool;
 mod turnstiles;
 
 pub use budget::{Budget, Buffer, Reservation};
 pub use file::SpoolFile;
+pub use rows::{RowBudget, RowBudgetError, RowCharge, RowRole};
 pub use spool::{Spool, SpoolError};
 pub use turnstiles::Turnstiles;

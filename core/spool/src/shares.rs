@@ -50,6 +50,10 @@ impl SharedMemory {
         Arc::new(Self { capacity, state: Mutex::default(), changed: Notify::new() })
     }
 
+    pub(crate) fn used_bytes(&self) -> usize {
+        self.state.lock().used
+    }
+
     /// Takes memory if the client's share has room, and none of its requests waits.
     pub(crate) fn try_take(self: &Arc<Self>, client: &str, bytes: usize) -> Option<Share> {
         let mut state = self.state.lock();

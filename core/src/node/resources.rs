@@ -59,6 +59,12 @@ impl Resources {
         (self.memory() / 32).min(1 << 30)
     }
 
+    /// Returns the default for [`Builder::row_memory_bytes`](super::Builder::row_memory_bytes).
+    #[must_use]
+    pub fn row_memory_bytes(&self) -> usize {
+        saturating_usize(self.memory() / 4)
+    }
+
     /// Returns a log configuration whose limit does not force a flush before a backlog of this size is full.
     #[must_use]
     pub fn log_for_backlog(backlog_bytes_max: u64) -> LogConfig {

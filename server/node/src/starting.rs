@@ -91,6 +91,7 @@ impl StartingNode {
         let builder =
             Cluster::builder(env.clone(), node_config(&config, read_text)?).recorder(recorder.clone());
         let builder = builder.seed_hosts(config.seeds.clone()).check_mounts(config.checks_mounts);
+        let builder = builder.row_memory_bytes(config.row_memory_bytes());
         let builder = services::add_vnodes(builder.store_options(config.store_options), status.clone());
         // Only the node's own environment shows cluster time.
         let env = &builder.env().clone();

@@ -1,6 +1,6 @@
 //! An admitted request: its principal, rights, deadline and bill.
 
-use super::AdmissionError;
+use super::{AdmissionError, client_number, row_gate::BandwidthGate};
 use crate::{
     Guard,
     gateway::{LimitError, Turn},
@@ -8,7 +8,7 @@ use crate::{
 use futures_util::future::{BoxFuture, pending};
 use parking_lot::Mutex;
 use rondel_access::{Access, Denied, On, Permission, Principal, Target, Traffic};
-use rondel_core::request::measure_rows;
+use rondel_core::request::{measure_rows_for, with_row_gate};
 use std::{
     mem,
     pin::pin,
@@ -27,6 +27,8 @@ pub struct RequestContext {
     scope: OnceLock<Scope>,
     /// The user's bandwidth limit in bytes per second, if any.
     bandwidth: Option<u64>,
+    /// Set by [`Self::charge_rows_in_advance`].
+    gate: OnceLock<Arc<BandwidthGate>>,
     unbilled: Mutex<Traffic>,
     /// The stored bytes that the request has read or written, and how many of them its traffic covers.
     touched: AtomicU64,
@@ -56,6 +58,7 @@ impl RequestContext {
             who: who.clone(),
             scope: OnceLock::new(),
             bandwidth: None,
+            gate: OnceLock::new(),
             unbilled: Mutex::default(),
             touched: AtomicU64::new(0),
             copied: AtomicU64::new(0),
@@ -104,7 +107,20 @@ impl RequestContext {
 
     /// Runs work, and charges the stored bytes that it reads and writes. [`Self::run`] and [`Self::while_permitted`] do so too.
     pub fn charge_rows<F: Future + Unpin>(&self, work: F) -> impl Future<Output = F::Output> {
-        measure_rows(work, |bytes| self.count_touched(bytes))
+        measure_rows_for(client_number(&self.who), work, |bytes| self.count_touched(bytes))
+    }
+
+    /// As [`Self::charge_rows`], but the work reads a large row only within the user's bandwidth limit. Otherwise that read
+    /// fails as overloaded, and the limit's error comes with the result.
+    pub(crate) async fn charge_rows_in_advance<F: Future + Unpin>(
+        &self,
+        work: F,
+    ) -> (F::Output, Option<LimitError>) {
+        let Some(limit) = self.bandwidth else { return (self.charge_rows(work).await, None) };
+        let gate = self.gate.get_or_init(|| Arc::new(BandwidthGate::new(&self.guard, &self.who, limit)));
+
+        let outcome = Box::pin(with_row_gate(gate.clone(), self.charge_rows(work))).await;
+        (outcome, gate.take_refusal())
     }
 
     /// As [`Self::charge_rows`], for the items of a transaction. The first pays for what their traffic does not cover.
@@ -115,7 +131,10 @@ impl RequestContext {
         if let Some((first, others)) = items.split_first() {
             first.covered.fetch_add(others.iter().map(Self::covered_bytes).sum(), Relaxed);
         }
-        measure_rows(work, |bytes| items.iter().take(1).for_each(|first| first.count_touched(bytes)))
+        let client = items.first().map_or(0, |first| client_number(&first.who));
+        measure_rows_for(client, work, |bytes| {
+            items.iter().take(1).for_each(|first| first.count_touched(bytes))
+        })
     }
 
     /// Counts stored bytes that the request has read or written. Those beyond its traffic are charged when it ends.
@@ -292,9 +311,7 @@ impl RequestContext {
         }
 
         self.covered.fetch_add(traffic.bytes_in + traffic.bytes_out, Relaxed);
-        if let Some(limit) = self.bandwidth {
-            self.guard.quotas().count(self.who.user(), limit, traffic.bytes_in + traffic.bytes_out);
-        }
+        self.count_bandwidth(traffic.bytes_in + traffic.bytes_out);
         self.guard.ledger().add((self.who.name().cloned(), scope.target.clone()), traffic);
     }
 
@@ -312,11 +329,18 @@ impl RequestContext {
         }
 
         let excess = self.touched_bytes().saturating_sub(self.covered_bytes());
-        if let Some(limit) = self.bandwidth.filter(|_| excess > 0) {
-            self.guard.quotas().count(self.who.user(), limit, excess);
+        if excess > 0 {
+            self.count_bandwidth(excess);
         }
         if excess + copied >= EXCESS_BYTES_PER_REQUEST {
             self.count_items((excess + copied) / EXCESS_BYTES_PER_REQUEST);
+        }
+    }
+
+    fn count_bandwidth(&self, bytes: u64) {
+        if let Some(limit) = self.bandwidth {
+            let unpaid = self.gate.get().map_or(bytes, |gate| gate.unpaid(bytes));
+            self.guard.quotas().count(self.who.user(), limit, unpaid);
         }
     }
 

@@ -15,6 +15,7 @@ mod memory;
 mod metrics;
 mod outcome;
 mod read_window;
+mod row_gate;
 mod slow_log;
 
 pub use client_metrics::{Api, ClientMetrics, RequestKind, StreamOutcome};
@@ -147,4 +148,12 @@ pub fn client_name(who: &Principal) -> String {
         Some(user) => format!("user {user}"),
         None => format!("guest {:?}", who.from.map(|from| from.ip())),
     }
+}
+
+/// As [`client_name`], without an allocation. Clients with the same number share a resource.
+fn client_number(who: &Principal) -> u32 {
+    use std::hash::BuildHasher as _;
+
+    let client = who.user().ok_or(who.from.map(|from| from.ip()));
+    (rustc_hash::FxBuildHasher.hash_one(client) >> 32) as u32
 }

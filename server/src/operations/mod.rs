@@ -52,6 +52,7 @@ use crate::{
 };
 use futures_util::{Stream, StreamExt as _, stream};
 use rondel_access::Denied;
+use rondel_core::request::RequestError;
 use rondel_kv::{Bucket, PropsChange};
 use rondel_mapreduce::is_script_bucket;
 use std::{
@@ -242,7 +243,10 @@ impl Server {
         let answer = match O::IS_INTERRUPTIBLE {
             // Boxed, so that this does not enlarge the future of every operation.
             true => Box::pin(request.run(Box::pin(asked.run(&self.services)))).await?,
-            false => request.charge_rows(pin!(asked.run(&self.services))).await,
+            false => match request.charge_rows_in_advance(pin!(asked.run(&self.services))).await {
+                (Err(Error::Request(RequestError::Overloaded, _)), Some(limit)) => Err(Error::Quota(limit.0)),
+                (answer, _) => answer,
+            },
         };
 
         if let Some((what, on, props, was_audited)) = changes {

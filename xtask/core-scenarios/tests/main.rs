@@ -30,6 +30,7 @@ mod registers;
 mod releases;
 mod ring_growth;
 mod routing;
+mod row_memory;
 mod schedules;
 mod single;
 mod split_readers;

@@ -29,6 +29,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "rondel-ring",
             "rondel-membership",
             "rondel-transport",
+            "rondel-spool",
         ],
     ),
     (
@@ -41,6 +42,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "rondel-ring",
             "rondel-membership",
             "rondel-transport",
+            "rondel-spool",
             "rondel-replica",
             "rondel-core",
         ],

@@ -380,7 +380,14 @@ async fn run_job(
     let early = sender.clone();
     let reply = ReplyTo::new(move |outcome| drop(sender.send(outcome.map(drop))));
     let reply = reply.or_accepted(Some(Box::new(move || drop(early.send(Ok(()))))));
-    shared.master.register_job(topology, (service, at, n), op, shared.env.now() + DEADLINE, reply);
+    shared.master.register_job(
+        topology,
+        (service, at, n),
+        op,
+        shared.env.now() + DEADLINE,
+        reply,
+        Default::default(),
+    );
     answer.recv().await.unwrap_or_else(|| Err(Failure::new(FailureCode::Dropped)))
 }
 

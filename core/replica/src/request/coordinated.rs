@@ -24,12 +24,20 @@ impl<V: Handle<M>, M: Message> IntoFuture for Request<V, Update<M>> {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             self.check_is_registered::<M>()?;
-            self.updated(M::ID, self.kind.0.encode()).await
+            let mut request = self.encoded();
+            let body = std::mem::take(&mut request.kind);
+            request.updated(M::ID, body).await
         })
     }
 }
 
 impl<V: Handle<M>, M: Message> Request<V, Update<M>> {
+    /// Replaces the message by its encoding, so that a large value is not held twice.
+    fn encoded(self) -> Request<V, Bytes> {
+        let Self { service, key, options, by_first_owner, bulk, is_stamped_on_arrival, kind } = self;
+        Request { service, key, options, by_first_owner, bulk, is_stamped_on_arrival, kind: kind.0.encode() }
+    }
+
     /// Sends an update that restores a whole item, which may have up to [`MERGED_ITEM_BYTES_MAX`].
     #[doc(hidden)]
     pub fn restoring(self) -> BoxFuture<Result<M::Reply, RequestError>> {

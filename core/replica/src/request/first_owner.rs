@@ -6,6 +6,7 @@
 //! as long as one node is up.
 
 use super::{
+    RequestError,
     read::{self, ReadSpec},
     routing,
     write::WriteSpec,
@@ -19,6 +20,7 @@ use crate::{
     vnode::{
         fence::Fence,
         lane::job::{Job, Op},
+        row_memory::JobMemory,
     },
 };
 use std::{sync::Arc, time::Duration};
@@ -36,12 +38,19 @@ fn ties(shared: &Shared, topology: &Topology, spec: &WriteSpec) -> Option<Vec<u6
 }
 
 /// Brings the local row up to date before this node runs an update on it.
-pub(super) async fn catch_up(shared: &Arc<Shared>, topology: &Arc<Topology>, spec: &WriteSpec) {
+///
+/// # Errors
+/// [`RequestError::Overloaded`] if this node lacks the memory for the read.
+pub(super) async fn catch_up(
+    shared: &Arc<Shared>,
+    topology: &Arc<Topology>,
+    spec: &WriteSpec,
+) -> Result<(), RequestError> {
     let (n, partition) = (spec.quorum.n, topology.partition(spec.at.position));
     // A fallback does not catch up: it has only its hints, and owners that are up precede it.
     let is_needless = n == 1 || spec.retry || !topology.is_mine(partition, n);
     if is_needless {
-        return;
+        return Ok(());
     }
 
     // An earlier read of the key counts only while no other node can have updated it. An update of a stale row would
@@ -57,7 +66,7 @@ pub(super) async fn catch_up(shared: &Arc<Shared>, topology: &Arc<Topology>, spe
     };
     let before = mark();
     if before.is_some_and(|mark| shared.requests.fresh_keys.has(mark)) {
-        return;
+        return Ok(());
     }
     // Leave half of the remaining time for the update.
     let now = shared.env.now();
@@ -75,14 +84,19 @@ pub(super) async fn catch_up(shared: &Arc<Shared>, topology: &Arc<Topology>, spe
     );
     let found = match found.await {
         Ok(found) => found,
+        // Only unavailable owners justify a decision on a row that may be stale.
+        Err(RequestError::Overloaded) => return Err(RequestError::Overloaded),
         Err(error) => {
             tracing::debug!(%error, "an update runs on what this node has of its key");
-            return;
+            return Ok(());
         }
     };
     let mark = before.filter(|before| mark() == Some(*before));
     let note = move |shared: &Shared| mark.into_iter().for_each(|mark| shared.requests.fresh_keys.note(mark));
-    let Some(item) = found.item else { return note(shared) };
+    let Some(item) = found.item else {
+        note(shared);
+        return Ok(());
+    };
     let notes = shared.clone();
     // Jobs on one key keep their order, so the update runs after this merge.
     shared.master.submit(Job {
@@ -96,5 +110,7 @@ pub(super) async fn catch_up(shared: &Arc<Shared>, topology: &Arc<Topology>, spe
         deadline: spec.deadline,
         // If a full lane rejects the job, the next update reads again.
         reply: ReplyTo::new(move |outcome: Outcome| drop(outcome.map(|_| note(&notes)))),
+        memory: JobMemory::default(),
     });
+    Ok(())
 }

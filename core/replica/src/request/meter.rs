@@ -10,20 +10,32 @@ const ROW_BYTES_MIN: usize = 256;
 const SIZE_BYTES: usize = size_of::<u32>();
 
 tokio::task_local! {
-    static TOUCHED: Cell<u64>;
+    static METER: Meter;
+}
+
+struct Meter {
+    touched: Cell<u64>,
+    client: u32,
 }
 
 /// Runs `work`, and reports the bytes of the rows and index entries that its requests read or write.
 ///
 /// A row counts once, however many replicas it has, and with at least 256 bytes. `report` is called as the work proceeds, so
 /// cancelled work counts too. Tasks that `work` spawns must [report back](count_touched), and a nested call hides its bytes from the outer one.
-pub fn measure_rows<F: Future + Unpin>(
+pub fn measure_rows<F: Future + Unpin>(work: F, report: impl FnMut(u64)) -> impl Future<Output = F::Output> {
+    measure_rows_for(0, work, report)
+}
+
+/// As [`measure_rows`], for the client with this number. Each client has a share of the memory for large rows. All work
+/// that names no client shares that of number 0.
+pub fn measure_rows_for<F: Future + Unpin>(
+    client: u32,
     mut work: F,
     mut report: impl FnMut(u64),
 ) -> impl Future<Output = F::Output> {
     poll_fn(move |context| {
-        let poll = || (Pin::new(&mut work).poll(context), TOUCHED.with(Cell::get));
-        let (outcome, bytes) = TOUCHED.sync_scope(Cell::new(0), poll);
+        let poll = || (Pin::new(&mut work).poll(context), METER.with(|meter| meter.touched.get()));
+        let (outcome, bytes) = METER.sync_scope(Meter { touched: Cell::new(0), client }, poll);
         if bytes > 0 {
             report(bytes);
         }
@@ -32,7 +44,12 @@ pub fn measure_rows<F: Future + Unpin>(
 }
 
 pub fn is_measured() -> bool {
-    TOUCHED.try_with(|_| ()).is_ok()
+    METER.try_with(|_| ()).is_ok()
+}
+
+/// Returns the number of the current request's client.
+pub(crate) fn client() -> u32 {
+    METER.try_with(|meter| meter.client).unwrap_or(0)
 }
 
 pub(crate) fn count_row(bytes: usize) {
@@ -41,7 +58,7 @@ pub(crate) fn count_row(bytes: usize) {
 
 /// Adds to the current [measurement](measure_rows), if there is one, the bytes that a spawned task has touched for it.
 pub fn count_touched(bytes: u64) {
-    let _ = TOUCHED.try_with(|touched| touched.update(|sum| sum.saturating_add(bytes)));
+    let _ = METER.try_with(|meter| meter.touched.update(|sum| sum.saturating_add(bytes)));
 }
 
 /// Returns a coordinator's reply with the size of its row in front.

@@ -14,6 +14,7 @@
 //! | [`stage`](Service::stage) | one replica of each key in a stream | a stream of outputs; see [`pipe`](crate::pipe) |
 //! | [`coverage`](Service::coverage) | one replica of every partition | each node's reply; see [`local`](crate::local) |
 
+mod allowance;
 mod ask;
 mod calls;
 mod causes;
@@ -71,8 +72,9 @@ pub use crate::{
     quorum::Achieved,
     store::Total,
 };
+pub use allowance::{RowGate, keep_row_memory, with_row_gate};
 pub use calls::{ReadCall, Sent};
-pub use meter::{count_touched, measure_rows};
+pub use meter::{count_touched, measure_rows, measure_rows_for};
 pub use options::{DEADLINE_DEFAULT, DEADLINE_MAX, Need, Options, RequestError, Requirement};
 pub use partition::{AtPartition, Cover, PartitionCommand};
 pub use query::{

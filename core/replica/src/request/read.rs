@@ -14,6 +14,7 @@ mod shortfall;
 mod silence;
 
 use super::{
+    allowance::ReadAllowance,
     loss::{LOOK_EVERY, is_of_a_lost_node},
     options::RequestError,
 };
@@ -25,7 +26,13 @@ use crate::{
     store::RowKey,
     topology::Topology,
     vnode::{
-        Digest, StalenessReport, fence::newer_ver, fetch, master::core_message, oversized, schema::former,
+        Digest, StalenessReport,
+        fence::newer_ver,
+        fetch,
+        master::core_message,
+        oversized,
+        row_memory::{RowLimit, needed_bytes},
+        schema::former,
     },
 };
 use bytes::{Buf, Bytes};
@@ -53,9 +60,10 @@ pub struct ReadSpec {
 
 impl ReadSpec {
     /// Returns the request for the owner of `slots`.
-    fn fetch(&self, shared: &Shared, ver: Ver, slots: u16, flags: u8) -> Outgoing {
+    fn fetch(&self, shared: &Shared, ver: Ver, slots: u16, flags: u8, limit: RowLimit) -> Outgoing {
         let (flags, position) = (flags | flags::HEEDFUL, self.at.position);
-        let head = Head { flags, slots, ver, position, ..shared.head(self.service, core_message::FETCH) };
+        let head = shared.head(self.service, core_message::FETCH);
+        let head = Head { flags, slots, stand_in: limit.0, ver, position, ..head };
         Outgoing { head, key: self.at.key.clone(), body: Bytes::new(), deadline: self.deadline }
     }
 }
@@ -148,35 +156,51 @@ async fn read_with_tally(
     if let Some(fast) = fast {
         fast.hand_over(&mut reading);
     }
-    let (mut found, mut lost_until) = (reading.run().await, None);
-    while let Err(RequestError::Unmet { .. }) = found {
+
+    let mut lost_until = None;
+    let found = loop {
+        let found = reading.run().await;
+        if let Some(row_bytes) = reading.needed_bytes {
+            // Waiting for more memory while holding some could deadlock.
+            let spec = reading.spec.clone();
+            drop(reading);
+            let allowance = ReadAllowance::for_row(shared, row_bytes, spec.deadline).await?;
+            reading = Reading { allowance, ..Reading::new(shared, &topology, spec)? };
+            continue;
+        }
+        if !matches!(found, Err(RequestError::Unmet { .. })) {
+            break found;
+        }
+
+        let mut service = reading.spec.service;
         if let Some((ver, ahead)) = reading.overtaken {
             // Ownership has changed: retry with the new owners.
             let partition = reading.list.partition();
-            let Some(newer) = shared.newer(partition, ver, ahead, reading.spec.deadline).await else { break };
-            topology = newer;
-            let before = reading.spec.service;
-            let service = former::in_use(&shared.master.services, &topology, before);
-            let again = Reading::new(shared, &topology, ReadSpec { service, ..reading.spec.clone() })?;
-            let Reading { merged, known, .. } = reading;
-            reading = match service == before {
-                true => Reading { merged, known, ..again },
-                // The item found so far has another schema version, so fetch it again.
-                false => again,
+            let Some(newer) = shared.newer(partition, ver, ahead, reading.spec.deadline).await else {
+                break found;
             };
-            found = reading.run().await;
-            continue;
+            topology = newer;
+            service = former::in_use(&shared.master.services, &topology, service);
+        } else if !reading.may_yet_know(&mut lost_until).await {
+            break found;
         }
-        if !reading.may_yet_know(&mut lost_until).await {
-            break;
-        }
-        let again = Reading::new(shared, &topology, reading.spec.clone())?;
-        let Reading { merged, known, .. } = reading;
-        reading = Reading { merged, known, ..again };
-        found = reading.run().await;
-    }
+
+        let again = Reading::new(shared, &topology, ReadSpec { service, ..reading.spec.clone() })?;
+        let Reading { merged, known, allowance, spec, .. } = reading;
+        reading = match service == spec.service {
+            true => Reading { merged, known, allowance, ..again },
+            // The item found so far has another schema version, so fetch it again.
+            false => Reading { allowance, ..again },
+        };
+    };
+
+    let has_waited = reading.allowance.has_waited;
     reading.repair_in_background(repair);
-    found
+    match found {
+        // The replicas are not to blame, and a caller must not act as if they were unavailable.
+        Err(RequestError::Timeout { .. }) if has_waited => Err(RequestError::Overloaded),
+        found => found,
+    }
 }
 
 struct Reading {
@@ -198,6 +222,9 @@ struct Reading {
     last_sent_at: Option<Instant>,
     /// Stale responses have been counted without one [silent](silence) node.
     has_passed_over: bool,
+    allowance: ReadAllowance,
+    /// The size of a replica's row that exceeds the allowance.
+    needed_bytes: Option<usize>,
 }
 
 struct ReplicaRequest {
@@ -291,6 +318,8 @@ impl Reading {
         Ok(Self {
             shared: shared.clone(),
             reach,
+            allowance: ReadAllowance::initial(shared, spec.service),
+            needed_bytes: None,
             spec,
             list,
             tally,
@@ -310,6 +339,9 @@ impl Reading {
         let env = self.shared.env.clone();
         self.ask_enough();
         loop {
+            if self.needed_bytes.is_some() {
+                return Err(RequestError::Overloaded);
+            }
             if self.overtaken.is_some() {
                 return Err(self.unmet(OWNER_LOST));
             }
@@ -400,7 +432,7 @@ impl Reading {
 
     /// Fetches from `node` as the owner of `slots`. With no slots, the node returns whatever it holds.
     fn send_fetch(&self, node: NodeId, slots: u16, flags: u8, reply: ReplyTo) {
-        let message = self.spec.fetch(&self.shared, self.list.ver(), slots, flags);
+        let message = self.spec.fetch(&self.shared, self.list.ver(), slots, flags, self.allowance.limit);
         self.shared.send(node, self.spec.service, message, reply);
     }
 
@@ -503,6 +535,12 @@ impl Reading {
     }
 
     fn take(&mut self, incoming: Incoming) {
+        let (Incoming::Answer(_, outcome) | Incoming::Consulted(_, outcome)) = &incoming;
+        if let Some(row_bytes) = outcome.as_ref().err().and_then(needed_bytes) {
+            self.needed_bytes = Some(row_bytes);
+            return;
+        }
+
         match incoming {
             Incoming::Answer(index, outcome) => self.take_answer(index, outcome),
             Incoming::Consulted(keeper, outcome) => {

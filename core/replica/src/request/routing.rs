@@ -299,7 +299,7 @@ async fn run_here(
         // The catch-up read also writes, so check admission first.
         let admitted = shared.admits_writes(spec.service, spec.frees_room);
         admitted.map_err(|code| RequestError::of(Failure::new(code)))?;
-        Box::pin(first_owner::catch_up(shared, topology, &spec)).await;
+        Box::pin(first_owner::catch_up(shared, topology, &spec)).await?;
     }
     write::coordinate(shared, topology, spec, message, body).await
 }

@@ -18,7 +18,9 @@ mod deltas;
 mod hedge;
 
 use super::{
+    allowance::wait_for_charge,
     loss::{BUSY_MAX, LOOK_EVERY, LOST_MAX, is_of_a_lost_node},
+    meter,
     options::RequestError,
 };
 use crate::{
@@ -38,6 +40,7 @@ use crate::{
         lane::job::{Early, Executed, ExecutionResult, Job, Op, Run},
         load::hot_keys::Access,
         master::{absorb_body, core_message},
+        row_memory::{JobMemory, needed_bytes},
         schema::former,
     },
 };
@@ -46,6 +49,7 @@ use rondel_proto::{
     frame::{Head, flags},
     id::{Hlc, NodeId, RequestId, Ver},
 };
+use rondel_spool::{RowCharge, RowRole};
 use smallvec::SmallVec;
 use std::{
     sync::Arc,
@@ -127,6 +131,17 @@ enum Ran {
     Written(Written),
     /// The message did not run because ownership has changed. Holds the new partition version.
     Overtaken(Ver),
+    /// The message did not run because this node lacks the memory for it and its row, which have this many bytes.
+    LacksMemory(usize),
+}
+
+impl Ran {
+    /// Returns the result for a refusal by the lane, or the error if another attempt would not help.
+    fn refused(failure: Failure) -> Result<Self, RequestError> {
+        let again =
+            newer_ver(&failure).map(Self::Overtaken).or(needed_bytes(&failure).map(Self::LacksMemory));
+        again.ok_or_else(|| RequestError::of_update(failure))
+    }
 }
 
 /// Runs a message on this node's vnode and replicates the resulting item.
@@ -144,12 +159,18 @@ pub(crate) async fn coordinate(
     }
     shared.overload.write_hedges.earn(weight_of(body.len()));
     let mut topology = topology.clone();
+    let mut charge = None;
     loop {
-        let ran = match spec.bulk {
+        let ran = match spec.bulk && charge.is_none() {
             true => bulk::run(shared, &topology, &spec, message, body.clone()).await?,
-            false => run(shared, &topology, spec.clone(), message, body.clone()).await?,
+            false => run(shared, &topology, spec.clone(), message, body.clone(), charge.take()).await?,
         };
         match ran {
+            Ran::LacksMemory(bytes) => {
+                charge = Some(
+                    Box::pin(wait_for_charge(shared, RowRole::Coordinator, bytes, spec.deadline)).await?,
+                );
+            }
             Ran::Written(_) if shared.has_withdrawn() => return Err(RequestError::Unknown),
             Ran::Written(written) => return Ok(written),
             Ran::Overtaken(ver) => {
@@ -170,6 +191,7 @@ async fn run(
     spec: WriteSpec,
     message: u16,
     body: Bytes,
+    charge: Option<RowCharge>,
 ) -> Result<Ran, RequestError> {
     // Boxed, like the rare steps of a write, because every future that holds it is copied several times.
     let mut write = Box::new(QuorumWrite::new(shared, topology, spec)?);
@@ -179,18 +201,18 @@ async fn run(
     }
 
     // A lane that drops a job has stopped, and may have run it before.
-    let executed = write.execute(message, body).await.map_err(|_| RequestError::Unknown)?;
-    if let Some(ver) = executed.as_ref().err().and_then(newer_ver) {
-        return Ok(Ran::Overtaken(ver));
-    }
-    let Executed { reply, item, deltas, later_write } = executed.map_err(RequestError::of_update)?;
+    let executed = write.execute(message, body, charge).await.map_err(|_| RequestError::Unknown)?;
+    let Executed { reply, item, deltas, later_write, charge } = match executed {
+        Ok(executed) => executed,
+        Err(failure) => return Ran::refused(failure),
+    };
     let Some(item) = item else {
         return Ok(Ran::Written(Written::nothing(reply, later_write)));
     };
 
     // A repeated request is replicated like a new one, since its first attempt may not have reached a quorum.
     write.deltas = deltas;
-    write.send_to_others(&item);
+    write.send_to_others(item, charge);
     write.complete(reply).await
 }
 
@@ -202,6 +224,7 @@ fn submit(
     (message, body): (u16, Bytes),
     OwnPart { owned, stand_in, reply }: OwnPart,
     early: Early,
+    charge: Option<RowCharge>,
 ) {
     let access = Access {
         service: shared.master.services[spec.service].name,
@@ -227,6 +250,7 @@ fn submit(
         n: spec.quorum.n,
         deadline: spec.deadline,
         reply,
+        memory: JobMemory { charge, client: meter::client(), ..JobMemory::default() },
     });
 }
 
@@ -256,6 +280,8 @@ struct QuorumWrite {
     sent: SmallVec<[Sent; 4]>,
     item: Bytes,
     body: Bytes,
+    /// The memory for a large item.
+    charge: Option<RowCharge>,
     /// The deltas that are offered to each replica before `body`.
     deltas: Option<Bytes>,
     failures: Vec<(NodeId, Failure)>,
@@ -313,6 +339,7 @@ impl QuorumWrite {
             sent: SmallVec::new(),
             item: Bytes::new(),
             body: Bytes::new(),
+            charge: None,
             deltas: None,
             failures: Vec::new(),
             overtaken: None,
@@ -325,7 +352,12 @@ impl QuorumWrite {
     }
 
     /// Queues the message on this node's vnode, and returns the receiver of its result.
-    fn execute(&mut self, message: u16, body: Bytes) -> oneshot::Receiver<ExecutionResult> {
+    fn execute(
+        &mut self,
+        message: u16,
+        body: Bytes,
+        charge: Option<RowCharge>,
+    ) -> oneshot::Receiver<ExecutionResult> {
         let own = self.tally.unsent().find(|(_, ask)| ask.node == self.shared.me).map(|(id, ask)| (id, *ask));
         let own_part = match own {
             Some((id, Ask { owned, stand_in, .. })) => {
@@ -336,7 +368,15 @@ impl QuorumWrite {
         };
 
         let (early, executed) = oneshot::channel();
-        submit(&self.shared, &self.topology, &self.spec, (message, body), own_part, Early::Channel(early));
+        submit(
+            &self.shared,
+            &self.topology,
+            &self.spec,
+            (message, body),
+            own_part,
+            Early::Channel(early),
+            charge,
+        );
         executed
     }
 
@@ -362,12 +402,16 @@ impl QuorumWrite {
         }
     }
 
-    fn send_to_others(&mut self, item: &Bytes) {
+    fn send_to_others(&mut self, item: Bytes, charge: Option<RowCharge>) {
         if let Some(trace) = &self.trace {
             trace.replicated();
         }
-        (self.item, self.body) = (item.clone(), absorb_body(self.spec.quorum.n, item));
-        offer_to_links(&self.shared, &self.spec, item);
+        self.body = absorb_body(self.spec.quorum.n, &item);
+        // The body has a copy of the item, which is worth sharing if it is large.
+        self.item = if charge.is_some() { self.body.slice(self.body.len() - item.len()..) } else { item };
+        self.charge = charge;
+
+        offer_to_links(&self.shared, &self.spec, &self.item);
         let unsent: SmallVec<[AskId; 4]> = self.tally.unsent().map(|(id, _)| id).collect();
         self.send_unless_backlogged(&unsent);
     }

@@ -1,13 +1,19 @@
 //! Replica reads: serving the item of a key, or its digest.
 //!
 //! A fetch changes nothing and runs no handler, so a cached row is served on the thread that received the request. Only
-//! rows that must be loaded from disk go through their lane.
+//! rows that must wait for the disk or for memory go through their lane.
 
-use super::{Digest, StalenessReport, ctx::Content, service::ErasedService};
+use super::{
+    Digest, StalenessReport,
+    ctx::Content,
+    lane::context::LaneContext,
+    row_memory::{JobMemory, too_large},
+    service::ErasedService,
+};
 use crate::{
     reply::{Failure, FailureCode, Outcome},
     store::{
-        RowKey,
+        BoundedRow, Peek, RowKey, Store,
         row::{Body, Notes, Row},
     },
 };
@@ -16,6 +22,7 @@ use rondel_proto::{
     frame::{Head, flags},
     id::NodeId,
 };
+use rondel_spool::{RowBudget, RowRole};
 
 /// The first byte of an answer.
 pub(crate) const ABSENT: u8 = 0;
@@ -117,6 +124,64 @@ impl FetchedRow<'_> {
         let layout = Row::decode_sound(stored).ok()?.tag.layout();
         Notes::of(stored).digest.filter(|_| layout == service.layouts.tag().layout()).map(Digest)
     }
+}
+
+/// Answers a fetch on the calling thread. Returns `None` if it is left to the lane.
+pub(crate) fn answer_at_once(
+    context: &LaneContext,
+    (service, at): (&ErasedService, &RowKey),
+    wanted: FetchOptions,
+    is_arriving: bool,
+    memory: &JobMemory,
+) -> Option<Outcome> {
+    let store = &**context.store(service.storage);
+    let lacked = store.lacks(at.position) || is_arriving;
+
+    let mut found = look_up(store, at, RowBudget::SMALL_BYTES)?;
+    let mut _charge = None;
+    if let Err(row_bytes) = found {
+        if !memory.limit.allows(row_bytes) {
+            return Some(Err(too_large(row_bytes)));
+        }
+        _charge = Some(context.row_budget.try_charge(RowRole::Replica, memory.client, row_bytes)?);
+        found = look_up(store, at, row_bytes)?;
+    }
+
+    let (stored, is_trusted) = found.ok()?;
+    let mut content = Content::of(service, at, stored.as_ref(), is_trusted);
+    if !is_trusted && matches!(content, Content::Unreadable | Content::Newer) {
+        return None;
+    }
+    if content.is_partial() {
+        store.note_damaged(at.clone());
+    }
+
+    // Check both before and after the lookup: the lane may be rebuilding the range, or the store losing the file.
+    // A missing row in a lost range is unknown. Reporting it as absent could hide an acknowledged write.
+    let in_gap = lacked || store.lacks(at.position);
+    if in_gap && !wanted.heedful {
+        content = content.where_rows_are_lacking();
+    }
+    let row = FetchedRow { stored: stored.as_ref(), content: &content, in_gap };
+    Some(context.with_lack(wanted, at, answer(service, at, &row, wanted)))
+}
+
+/// Returns a row and whether it came from memory, or else its size if that exceeds `bytes_max`. `None` if the lookup would
+/// wait for the disk.
+pub(crate) fn look_up(
+    store: &dyn Store,
+    at: &RowKey,
+    bytes_max: usize,
+) -> Option<Result<(Option<Bytes>, bool), usize>> {
+    let (row, is_trusted) = match store.peek(at) {
+        Peek::Known(row) => (row, true),
+        Peek::Unknown => match store.look_bounded(at, bytes_max)? {
+            BoundedRow::Loaded(row) => (row, false),
+            BoundedRow::TooLarge(bytes) => return Some(Err(bytes)),
+        },
+    };
+    let bytes = row.as_ref().map_or(0, Bytes::len);
+    Some(if bytes > bytes_max { Err(bytes) } else { Ok((row, is_trusted)) })
 }
 
 /// Encodes a response: [`ABSENT`], [`ITEM`] and the item, or [`DIGEST`] and the digest, or their variants for a lost

@@ -6,10 +6,9 @@ mod phases;
 
 use super::{
     acceptors::Acceptors,
-    ctx::Content,
     delta::interval::Interval,
     fence::Fence,
-    fetch::{self, FetchOptions, FetchedRow},
+    fetch::{self, FetchOptions},
     garbage::{expiry::ExpiryTallies, histories::Histories},
     lane::{
         Lane,
@@ -25,6 +24,7 @@ use super::{
     marks::Marks,
     notify::{audience::WatchRegistry, followers::Followers},
     oversized::OversizedRows,
+    row_memory::{JobMemory, RowLimit},
     schema::former,
     service::{ErasedService, items_table},
     state::Digest,
@@ -37,7 +37,7 @@ use crate::{
     env::TaskHandle,
     reply::{Failure, FailureCode, ReplyTo},
     ring::Partition,
-    store::{Peek, RowKey},
+    store::RowKey,
     topology::Topology,
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -46,6 +46,7 @@ use rondel_proto::{
     frame::{Head, flags},
     id::{Dot, Position, Ver},
 };
+use rondel_spool::RowBudget;
 use rustc_hash::FxHashMap;
 use std::{
     path::Path,
@@ -162,6 +163,10 @@ impl VnodeMaster {
         &self.context.oversized
     }
 
+    pub fn row_budget(&self) -> &RowBudget {
+        &self.context.row_budget
+    }
+
     pub(super) fn now(&self) -> Instant {
         self.context.env.now()
     }
@@ -276,36 +281,17 @@ impl VnodeMaster {
             }
         };
         let at = self.row(service, head.position, key);
+        let mut memory = memory_of(&head);
         if let Op::Fetch(wanted) = op {
-            let service = &self.services[service];
-            let store = self.context.store(service.storage);
-            let lacked = store.lacks(at.position) || (head.slots != 0 && topology.is_arriving(partition));
-            let known = match store.peek(&at) {
-                Peek::Known(row) => Some((Content::of(service, &at, row.as_ref(), true), row)),
-                // Leave unreadable rows to the lane.
-                Peek::Unknown => store
-                    .look(&at)
-                    .map(|row| (Content::of(service, &at, row.as_ref(), false), row))
-                    .filter(|(content, _)| !matches!(content, Content::Unreadable | Content::Newer)),
-            };
-            if let Some((mut content, stored)) = known {
-                if content.is_partial() {
-                    store.note_damaged(at.clone());
-                }
-                // Check both before and after the lookup: the lane may be rebuilding the range, or the store losing the file.
-                // A missing row in a lost range is unknown. Reporting it as absent could hide an acknowledged write.
-                let in_gap = lacked || store.lacks(at.position);
-                if in_gap && !wanted.heedful {
-                    content = content.where_rows_are_lacking();
-                }
-                let row = FetchedRow { stored: stored.as_ref(), content: &content, in_gap };
-                let answer = fetch::answer(service, &at, &row, wanted);
-                reply.send(self.context.with_lack(wanted, &at, answer));
-                return;
+            memory.limit = RowLimit(head.stand_in);
+            let is_arriving = head.slots != 0 && topology.is_arriving(partition);
+            let row = (&self.services[service], &at);
+            if let Some(answer) = fetch::answer_at_once(&self.context, row, wanted, is_arriving, &memory) {
+                return reply.send(answer);
             }
         }
         let (fence, request_id) = (Fence::of(&head), head.request_id);
-        self.submit(Job { service, partition, at, op, fence, request_id, n, deadline, reply });
+        self.submit(Job { service, partition, at, op, fence, request_id, n, deadline, reply, memory });
     }
 
     /// Handles a coordinator's request to a register's acceptor. It has passed the fence.
@@ -317,7 +303,7 @@ impl VnodeMaster {
             };
             let at = self.row(service, head.position, key);
             let op = RegisterOp::AcceptDelta { base, item };
-            return self.register_job(topology, (service, at, n), op, deadline, reply);
+            return self.register_job(topology, (service, at, n), op, deadline, reply, memory_of(&head));
         }
 
         let is_known =
@@ -333,7 +319,8 @@ impl VnodeMaster {
         {
             return reply.send(Ok(answer.encode()));
         }
-        self.register_job(topology, (service, at, n), RegisterOp::Vote(action), deadline, reply);
+        let memory = JobMemory { limit: RowLimit(head.stand_in), ..memory_of(&head) };
+        self.register_job(topology, (service, at, n), RegisterOp::Vote(action), deadline, reply, memory);
     }
 
     /// Queues an operation on a register. It runs only at the partition version of `topology`.
@@ -344,6 +331,7 @@ impl VnodeMaster {
         op: RegisterOp,
         deadline: Instant,
         reply: ReplyTo,
+        memory: JobMemory,
     ) {
         let marks = match op {
             RegisterOp::Vote(Action::Collect(_)) => self.marks().keys_of(&at),
@@ -353,7 +341,7 @@ impl VnodeMaster {
 
         let partition = topology.partition(at.position);
         let fence = Fence { ver: topology.ver(partition), slots: topology.my_slots(partition) };
-        self.submit(Job { fence, n, ..Job::local((service, partition, at), op, deadline, reply) });
+        self.submit(Job { fence, n, memory, ..Job::local((service, partition, at), op, deadline, reply) });
     }
 
     /// Rewrites a readable row, whatever its state on disk. A partial row is rewritten, as complete, only if
@@ -486,6 +474,14 @@ impl VnodeMaster {
     /// Returns the number of jobs in the lanes' mailboxes.
     pub fn queued(&self) -> usize {
         self.lanes.iter().map(Mailbox::queued).sum()
+    }
+}
+
+/// Returns the memory of a request's job. Repairs have a share of their own, so that clients can't starve them.
+fn memory_of(head: &Head) -> JobMemory {
+    match head.flags & flags::REPAIR {
+        0 => JobMemory { client: JobMemory::REQUESTS, ..JobMemory::default() },
+        _ => JobMemory::default(),
     }
 }
 

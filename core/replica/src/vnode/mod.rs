@@ -36,6 +36,8 @@ pub(crate) mod notify;
 #[doc(hidden)]
 pub mod oversized;
 #[doc(hidden)]
+pub mod row_memory;
+#[doc(hidden)]
 pub mod schema;
 #[doc(hidden)]
 pub mod service;

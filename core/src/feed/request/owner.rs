@@ -235,6 +235,7 @@ impl<'a> Owner<'a> {
             n: 0,
             deadline: self.shared.env.now() + REPORT_LIFETIME,
             reply,
+            memory: Default::default(),
         });
         answer
     }

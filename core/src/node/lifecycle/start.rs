@@ -24,7 +24,7 @@ use crate::{
     },
     metrics::{Metrics, SharedRecorder},
     node::{
-        Cluster, HostPort, Node, NodeConfig, StartPhase,
+        Cluster, HostPort, Node, NodeConfig, Resources, StartPhase,
         availability::history::MemberHistory,
         consensus::{
             Consensus, catch_up::LastCatchUp, driver::ConsensusDriver, finalizing, forks::Forks,
@@ -66,6 +66,7 @@ use rondel_proto::{
     frame::LONG_FRAME_BYTES_MAX,
     hello::{Hello, Known},
 };
+use rondel_spool::RowBudget;
 use std::{
     net::SocketAddr,
     path::PathBuf,
@@ -98,6 +99,7 @@ pub struct Builder {
     peers: Option<Arc<dyn PeerDirectory>>,
     rebalances: bool,
     checks_mounts: bool,
+    row_memory_bytes: usize,
     phase: watch::Sender<StartPhase>,
     pub(super) background: Vec<Background>,
     pub(in crate::node) contexts: Contexts,
@@ -191,6 +193,7 @@ impl Cluster {
             peers: None,
             rebalances: false,
             checks_mounts: true,
+            row_memory_bytes: Resources { cores: 1, memory_bytes: None }.row_memory_bytes(),
             phase: watch::Sender::default(),
             background: Vec::new(),
             contexts: Contexts::default(),
@@ -279,6 +282,14 @@ impl Builder {
     #[must_use]
     pub fn audit_deltas(mut self) -> Self {
         self.audits_deltas = true;
+        self
+    }
+
+    /// Sets the memory for the rows of over 128 KiB that requests are working on. Further requests for such rows wait. The
+    /// default suits 2 GiB; see [`Resources::row_memory_bytes`].
+    #[must_use]
+    pub fn row_memory_bytes(mut self, bytes: usize) -> Self {
+        self.row_memory_bytes = bytes;
         self
     }
 
@@ -388,6 +399,7 @@ impl Builder {
             peers,
             rebalances,
             checks_mounts,
+            row_memory_bytes,
             phase,
             background,
             contexts,
@@ -480,6 +492,7 @@ impl Builder {
                 followers: Arc::default(),
                 marks: Arc::new(Marks::new(durable.clone())),
                 oversized: Arc::new(OversizedRows::new(item_bytes_max, frame_bytes_max)),
+                row_budget: Arc::new(RowBudget::new(&env, row_memory_bytes)),
                 acceptors,
                 audits_vnodes,
                 deferred: Arc::default(),

@@ -305,7 +305,10 @@ impl Node {
         self.publish_overload_metrics();
         self.publish_vnode_metrics();
         metrics.workers.publish(&self.shared.env);
-        metrics.value_log.publish(self.shared.durable.value_log_stats());
+        let value_log = self.shared.durable.value_log_stats();
+        let cache_bytes = stats.cache_bytes + stats.filter_bytes + value_log.pointer_cache_bytes;
+        metrics.memory.publish(self.shared.master.row_budget(), cache_bytes, stats.backlog_bytes);
+        metrics.value_log.publish(value_log);
         metrics.runs.publish(self.shared.durable.run_stats(), self.shared.durable.write_delay());
         metrics.runs.publish_full_merges(self.shared.durable.full_merge_stats().unwrap_or_default());
         metrics.store_backlog_bytes.set(stats.backlog_bytes as f64);

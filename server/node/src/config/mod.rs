@@ -105,6 +105,8 @@ pub struct Config {
     pub warnings: Vec<String>,
     /// The size of the value pointer cache.
     pub(crate) store_options: StoreOptions,
+    /// The memory that the node may use, if it is known.
+    pub memory_bytes: Option<u64>,
     /// The number of data files in a new data directory.
     pub(crate) store_files: u32,
     /// The most concurrent disk reads.
@@ -327,6 +329,7 @@ impl Config {
             },
             warnings: retired_settings(&layers),
             store_options: store_options(&layers),
+            memory_bytes: maybe_number(&layers, "node.memory_bytes"),
             store_readers: number(&layers, "store.readers"),
             store_files: number(&layers, "store.files"),
             store_refill_bytes_per_s: number(&layers, "store.refill_bytes_per_s"),

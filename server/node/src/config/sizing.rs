@@ -1,6 +1,6 @@
 //! The defaults that follow the machine's CPUs and memory.
 
-use super::{Layers, maybe_number};
+use super::{Config, Layers, maybe_number};
 use rondel_core::node::Resources;
 
 impl Layers {
@@ -28,4 +28,13 @@ impl Layers {
 /// Returns the most memory that the machine affords the transfers of one API.
 pub(super) fn buffer_bytes_max(layers: &Layers) -> usize {
     maybe_number(layers, "node.memory_bytes").map_or(usize::MAX, |bytes: usize| bytes / 8)
+}
+
+impl Config {
+    /// Returns the memory for the large rows that requests are working on.
+    pub(crate) fn row_memory_bytes(&self) -> usize {
+        let mut resources = Resources::detect();
+        resources.memory_bytes = self.memory_bytes;
+        resources.row_memory_bytes()
+    }
 }

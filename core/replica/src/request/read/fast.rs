@@ -4,7 +4,9 @@
 //! hint holder needs to be consulted. After anything else, a `Reading` takes over the requests and their responses.
 //! So the rules for absent, stale, slow and failed replicas stay in one place (docs/internals/replication.md).
 
-use super::{Incoming, RawFound, ReadSpec, Reading, ReplicaRequest, hedge::PROBE_EVERY, rank_of};
+use super::{
+    Incoming, RawFound, ReadAllowance, ReadSpec, Reading, ReplicaRequest, hedge::PROBE_EVERY, rank_of,
+};
 use crate::{
     dispatch::{Inbox, Reach, Shared},
     quorum::{Achieved, Quorum},
@@ -53,10 +55,16 @@ impl FastRead {
         if read.has_hint_holders(shared) {
             return None;
         }
+        let limit = ReadAllowance::initial(shared, spec.service).limit;
         for (index, (node, slots)) in read.owners.iter().copied().enumerate() {
             let flags = if index == 0 { 0 } else { flags::DIGEST };
             let reply = read.answers.reply_to(index);
-            shared.send(node, spec.service, spec.fetch(shared, topology.ver(partition), slots, flags), reply);
+            shared.send(
+                node,
+                spec.service,
+                spec.fetch(shared, topology.ver(partition), slots, flags, limit),
+                reply,
+            );
         }
         Some(read)
     }

@@ -22,6 +22,8 @@ use std::time::Duration;
 const COMPLETE_ONE_IN: u64 = 32;
 /// How long read repair may take after the reply to the client.
 const REPAIR_WAIT: Duration = Duration::from_secs(5);
+/// [`REPAIR_WAIT`] for a large row. Other reads wait for its memory, also while an owner is silent.
+const LARGE_REPAIR_WAIT: Duration = Duration::from_millis(500);
 
 /// Which owners a read repairs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,7 +56,7 @@ impl Reading {
             if complete || disagree {
                 self.ask_all_owners();
             }
-            let until = env.now() + REPAIR_WAIT;
+            let until = env.now() + if self.allowance.is_charged() { LARGE_REPAIR_WAIT } else { REPAIR_WAIT };
             while self.asked.iter().any(ReplicaRequest::is_due) {
                 match env.timeout_at(until, self.answers.next()).await {
                     Ok(Incoming::Answer(index, outcome)) => self.take_late(index, outcome),

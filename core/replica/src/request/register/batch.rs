@@ -15,17 +15,17 @@ use crate::{
     caspaxos::{Action, Attempts, Ballot, CallAttempt, Item, Proposal, Resolution, message},
     dispatch::Shared,
     env::Backoff,
-    request::RequestError,
-    store::{
-        Peek,
-        row::{Body, Row},
-    },
+    request::{RequestError, allowance::wait_for_charge},
+    store::row::{Body, Row},
     topology::Topology,
+    vnode::{fetch, row_memory::RowLimit},
 };
+use bytes::Bytes;
 use rondel_proto::{
     Msg, boxed,
     id::{NodeId, Ver},
 };
+use rondel_spool::{RowBudget, RowCharge, RowRole};
 use std::{sync::Arc, time::Duration};
 
 /// The range of the random pause after a round was preempted. It doubles with each further loss.
@@ -43,6 +43,8 @@ pub(super) struct Batch<'a> {
     attempts: Attempts<EvaluatedBatch>,
     cache: BallotCache<'a>,
     turn: Option<GrantedTurn>,
+    /// The memory for a large row, or for large operations.
+    charge: Option<RowCharge>,
 }
 
 /// The result of a batch.
@@ -83,6 +85,8 @@ enum Obstacle {
     /// A node knows a newer partition version.
     Stale(NodeId, Ver),
     NoMajority,
+    /// The row, or the operations, have this many bytes, which the batch's charge does not cover.
+    LacksMemory(usize),
     /// A retry would not help.
     Fatal(RegisterError),
 }
@@ -95,7 +99,7 @@ impl<'a> Batch<'a> {
         cache: BallotCache<'a>,
         turn: Option<GrantedTurn>,
     ) -> Self {
-        Self { shared, target, operations, attempts: Attempts::default(), cache, turn }
+        Self { shared, target, operations, attempts: Attempts::default(), cache, turn, charge: None }
     }
 
     /// Repeats rounds until one succeeds, and returns the outcome of each operation.
@@ -103,7 +107,7 @@ impl<'a> Batch<'a> {
     pub(super) async fn commit(&mut self) -> Result<EvaluatedBatch, RegisterError> {
         let shared = self.shared;
         let env = &shared.env;
-        let began = env.now();
+        let mut began = env.now();
         let mut preemptions = 0;
         let mut failing_since = None;
         let error = loop {
@@ -138,6 +142,19 @@ impl<'a> Batch<'a> {
                     shared.newer(partition, ver, node, until).await.is_some()
                 }
                 Err(Obstacle::NoMajority) => false,
+                Err(Obstacle::LacksMemory(bytes)) => {
+                    // Waiting for more while holding some could deadlock.
+                    let bytes = bytes.max(self.row_bytes_max());
+                    self.charge = None;
+                    match Box::pin(wait_for_charge(shared, RowRole::Coordinator, bytes, self.target.deadline))
+                        .await
+                    {
+                        Ok(charge) => self.charge = Some(charge),
+                        Err(error) => break error.into(),
+                    }
+                    began = env.now();
+                    true
+                }
             };
             if is_progress {
                 failing_since = None;
@@ -159,7 +176,12 @@ impl<'a> Batch<'a> {
     async fn round(&mut self, topology: &Arc<Topology>) -> Result<EvaluatedBatch, Obstacle> {
         let shared = self.shared;
         let at = &self.target.at;
-        let Basis { ballot, newest, token_floor, is_proven, is_cached } = match self.cached_basis(topology) {
+        let operation_bytes = self.operations.iter().map(|it| it.operation.body.len()).sum();
+        if operation_bytes > self.row_bytes_max() {
+            return Err(Obstacle::LacksMemory(operation_bytes));
+        }
+
+        let Basis { ballot, newest, token_floor, is_proven, is_cached } = match self.cached_basis(topology)? {
             Some(basis) => basis,
             None => self.prepare(topology).await?,
         };
@@ -229,42 +251,52 @@ impl<'a> Batch<'a> {
     }
 
     async fn is_current(&self, topology: &Topology, ballot: Ballot) -> bool {
-        let found = quorum_read::read(self.shared, topology, self.target).await;
+        let mut phase = Phase::new(self.shared, topology, self.target);
+        let found = quorum_read::read(topology, &mut phase).await;
         found.flatten().is_some_and(|found| found.ballot == ballot)
     }
 
     /// Skips phase 1 if the cache has the previous write.
-    fn cached_basis(&mut self, topology: &Topology) -> Option<Basis> {
-        let (ballot, item) = match &mut self.cache {
-            BallotCache::Node => self.own_write()?,
-            BallotCache::Bypassed => return None,
+    fn cached_basis(&mut self, topology: &Topology) -> Result<Option<Basis>, Obstacle> {
+        let cached = match &mut self.cache {
+            BallotCache::Node => {
+                let row = fetch::look_up(&*self.shared.durable, &self.target.at, self.row_bytes_max());
+                let row = row.transpose().map_err(Obstacle::LacksMemory)?;
+                row.and_then(|(row, is_trusted)| self.own_write(&row?, is_trusted))
+            }
+            BallotCache::Bypassed => None,
             BallotCache::Sender(previous) => {
-                let item = previous.take().filter(|item| item.token != Item::PLACEHOLDER_TOKEN)?;
-                (Ballot { step: item.ballot.step.checked_add(1)?, ..item.ballot }, item)
+                let item = previous.take().filter(|item| item.token != Item::PLACEHOLDER_TOKEN);
+                item.and_then(|item| {
+                    Some((Ballot { step: item.ballot.step.checked_add(1)?, ..item.ballot }, item))
+                })
             }
         };
+        let Some((ballot, item)) = cached else { return Ok(None) };
 
         // A proposal that can't reach a majority would turn a certain failure into an unknown outcome.
         let is_usable =
             ballot.ver == self.ballot_ver(topology) && self.target.has_majority(self.shared, topology);
-        is_usable.then_some(Basis {
+        Ok(is_usable.then_some(Basis {
             ballot,
             newest: Some(item),
             token_floor: 0,
             is_proven: false,
             is_cached: true,
-        })
+        }))
+    }
+
+    /// Returns the size of the largest row for which the batch has memory.
+    fn row_bytes_max(&self) -> usize {
+        self.charge.as_ref().map_or(RowBudget::SMALL_BYTES, RowCharge::row_bytes_max)
     }
 
     /// Returns the next ballot and this node's own row, if the row holds the value that this node has committed last.
-    fn own_write(&self) -> Option<(Ballot, Item)> {
+    fn own_write(&self, row: &Bytes, is_trusted: bool) -> Option<(Ballot, Item)> {
         let shared = self.shared;
         let Target { service, at, n, .. } = self.target;
         let service = &shared.master.services[*service];
-        let row = match shared.durable.peek(at) {
-            Peek::Known(row) => service.row(at, &row?, true),
-            Peek::Unknown => service.row(at, &shared.durable.look(at)??, false),
-        };
+        let row = service.row(at, row, is_trusted);
         let Ok(Row { body: Body::Item(item), n_val, .. }) = row else { return None };
         let item = Msg::<Item>::from_bytes(item).ok().filter(|_| n_val == *n)?;
         // Only phase 1 yields the floor for the first token after a placeholder. An intent has its token already.
@@ -282,9 +314,12 @@ impl<'a> Batch<'a> {
         let quorums = self.target.quorums(topology);
         let ballot = shared.registers.ballots.new_ballot(self.ballot_ver(topology));
         let mut phase = Phase::new(shared, topology, self.target);
+        phase.row_limit = self.charge.as_ref().map_or(RowLimit::SMALL, RowLimit::of);
         phase.send(&quorums.promisers(), &Encoded::new(self.target.n, Action::Prepare(ballot), false));
         if !phase.reach(|has| quorums.can_promise(has)).await {
-            return Err(self.obstacle(topology, &phase));
+            return Err(phase
+                .needed_bytes
+                .map_or_else(|| self.obstacle(topology, &phase), Obstacle::LacksMemory));
         }
         let reports = phase.reports;
         let newest = reports.iter().filter_map(|(_, report)| report.ballot()).max();

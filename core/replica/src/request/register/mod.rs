@@ -27,7 +27,7 @@ pub use own_rounds::OwnRounds;
 pub use routing::{check_owners_have_type, coordinators, has_long_lacked_majority};
 pub(crate) use whole_accepts::WholeAccepts;
 
-use super::{RequestError, RequestOrigin, meter, read::RawFound};
+use super::{RequestError, RequestOrigin, allowance::ReadAllowance, meter, read::RawFound};
 use crate::{
     caspaxos::{CallAttempt, Item, Quorums, message},
     dispatch::{Caller, Shared},
@@ -134,10 +134,21 @@ pub async fn read_stored(shared: &Arc<Shared>, target: &Target) -> Result<Option
     let started = shared.env.now();
     target.count_arrival(shared);
     let found = async {
-        let topology = shared.topology_for_requests().map_err(RequestError::not_serving)?;
-        if let Some(found) = quorum_read::read(shared, &topology, target).await {
-            return Ok(found);
+        let mut allowance = ReadAllowance::initial(shared, target.service);
+        loop {
+            let topology = shared.topology_for_requests().map_err(RequestError::not_serving)?;
+            let mut phase = phase::Phase::new(shared, &topology, target);
+            phase.row_limit = allowance.limit;
+            if let Some(found) = quorum_read::read(&topology, &mut phase).await {
+                return Ok(found);
+            }
+
+            // Waiting for more memory while holding some could deadlock.
+            let Some(row_bytes) = phase.needed_bytes else { break };
+            drop((phase, allowance));
+            allowance = Box::pin(ReadAllowance::for_row(shared, row_bytes, target.deadline)).await?;
         }
+
         let get = Operation { message: message::GET, body: Bytes::new(), frees_room: true };
         let found = Msg::<Option<Item>>::from_bytes(route(shared, target, &get).await?);
         Ok(found.map_err(|bad| RequestError::BadAnswer(bad.to_string()))?.to_owned())

@@ -6,7 +6,10 @@ use crate::{
     dispatch::{Outgoing, Shared},
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     topology::Topology,
-    vnode::fence::newer_ver,
+    vnode::{
+        fence::newer_ver,
+        row_memory::{RowLimit, needed_bytes},
+    },
 };
 use bytes::Bytes;
 use rondel_proto::{
@@ -54,6 +57,9 @@ pub(crate) struct Phase<'a> {
     pub(super) refusal: Option<Failure>,
     /// A node has failed, and may have acted on the request.
     is_ambiguous: bool,
+    /// The largest row that an acceptor may report, and the size of one that has exceeded that.
+    pub(super) row_limit: RowLimit,
+    pub(super) needed_bytes: Option<usize>,
 }
 
 impl Encoded {
@@ -86,6 +92,8 @@ impl<'a> Phase<'a> {
             ahead: None,
             refusal: None,
             is_ambiguous: false,
+            row_limit: RowLimit::NONE,
+            needed_bytes: None,
         }
     }
 
@@ -110,7 +118,8 @@ impl<'a> Phase<'a> {
         let (shared, Target { service, at, .. }) = (self.shared, self.target);
         let reach = shared.reach(shared.master.services[*service].code);
         let ver = self.topology.ver(self.topology.partition(at.position));
-        let head = Head { flags, ver, position: at.position, ..shared.head(*service, message) };
+        let stand_in = self.row_limit.0;
+        let head = Head { flags, stand_in, ver, position: at.position, ..shared.head(*service, message) };
         for &(node, slots) in nodes.iter().filter(|(node, _)| reach.up(*node)) {
             self.pending.push(node);
             let reply = self.responder(node);
@@ -158,7 +167,7 @@ impl<'a> Phase<'a> {
             }
             // Without a quorum, the remaining answers still tell why, and whether the request had any effect.
             let is_possible = is_quorum(&|node| self.has_agreed(node) || self.pending.contains(&node));
-            if !is_possible || self.is_preempted || self.ahead.is_some() {
+            if !is_possible || self.is_preempted || self.ahead.is_some() || self.needed_bytes.is_some() {
                 until = until.min(self.shared.env.now() + WAIT_AFTER_REFUSAL);
             }
             if !self.next(until).await {
@@ -218,6 +227,7 @@ impl<'a> Phase<'a> {
             Ok(Answer::Lost) => self.lost.push(node),
             Err(failure) => {
                 self.is_ambiguous |= is_ambiguous(failure.code);
+                self.needed_bytes = self.needed_bytes.max(needed_bytes(&failure));
                 if failure.code == FailureCode::Stale {
                     self.ahead = newer_ver(&failure).map(|ver| (node, ver));
                 } else if matches!(failure.code, FailureCode::Refused | FailureCode::NoRoom) {

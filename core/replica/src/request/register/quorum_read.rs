@@ -1,24 +1,22 @@
 //! The read of a register in one round trip, which succeeds if a majority holds the same chosen ballot.
 
-use super::{
-    Target,
-    phase::{Encoded, Phase},
-};
+use super::phase::{Encoded, Phase};
 use crate::{
     caspaxos::{Action, Item, Quorums, Report},
-    dispatch::Shared,
     env::Priority,
     topology::Topology,
 };
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 /// How long the first majority has to answer before the other owners are asked too.
 const HEDGE_AFTER: Duration = Duration::from_millis(20);
 /// How long the read then waits before it leaves the key to the coordinator.
 const GIVE_UP_AFTER: Duration = Duration::from_millis(250);
 
-/// Returns the register's item if the replicas prove it, with an inner `None` for a key that has no row.
-pub(super) async fn read(shared: &Arc<Shared>, topology: &Topology, target: &Target) -> Option<Option<Item>> {
+/// Returns the register's item if the replicas prove it, with an inner `None` for a key that has no row. Gives up as soon
+/// as a row exceeds the limit of `phase`, which must be new.
+pub(super) async fn read(topology: &Topology, phase: &mut Phase<'_>) -> Option<Option<Item>> {
+    let Phase { shared, target, .. } = *phase;
     let (quorums, reach) =
         (target.quorums(topology), shared.reach(shared.master.services[target.service].code));
     let mut owners = quorums.witnesses();
@@ -32,14 +30,16 @@ pub(super) async fn read(shared: &Arc<Shared>, topology: &Topology, target: &Tar
     let (majority, others) = owners.split_at((1..=owners.len()).find(is_majority)?);
 
     let read = |with_item| Encoded::new(target.n, Action::Read { with_item }, false);
-    let mut phase = Phase::new(shared, topology, target);
     phase.send(&majority[..1], &read(true));
     phase.send(&majority[1..], &read(false));
     shared.overload.read_hedges.earn(1);
 
     let hedge_at = shared.env.now() + HEDGE_AFTER;
     while phase.next(hedge_at).await {
-        if let Some(item) = take_proven(quorums, &mut phase) {
+        if phase.needed_bytes.is_some() {
+            return None;
+        }
+        if let Some(item) = take_proven(quorums, phase) {
             return Some(item);
         }
     }
@@ -55,7 +55,10 @@ pub(super) async fn read(shared: &Arc<Shared>, topology: &Topology, target: &Tar
 
     // The owners of a busy key often disagree. If the one that could decide is silent, only a round helps.
     while phase.next_unless_silent(asked_at + GIVE_UP_AFTER).await {
-        if let Some(item) = take_proven(quorums, &mut phase) {
+        if phase.needed_bytes.is_some() {
+            return None;
+        }
+        if let Some(item) = take_proven(quorums, phase) {
             if is_hedged && shared.env.now() < asked_at + HEDGE_AFTER {
                 shared.overload.read_hedges.refund(1);
             }

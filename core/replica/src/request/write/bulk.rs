@@ -14,13 +14,11 @@ use crate::{
     reply::ReplyTo,
     request::RequestError,
     topology::Topology,
-    vnode::{
-        fence::newer_ver,
-        lane::job::{Early, Executed, ExecutionResult},
-    },
+    vnode::lane::job::{Early, Executed, ExecutionResult},
 };
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use rondel_spool::RowCharge;
 use std::{sync::Arc, time::Duration};
 use tokio::sync::oneshot;
 
@@ -39,7 +37,7 @@ pub(super) async fn run(
 ) -> Result<Ran, RequestError> {
     let Some(achieved) = full_quorum(shared, topology, spec).filter(|_| body.len() <= WRITE_BYTES_MAX) else {
         shared.metrics.unbatched_bulk_writes.increment(1);
-        return Box::pin(super::run(shared, topology, spec.clone(), message, body)).await;
+        return Box::pin(super::run(shared, topology, spec.clone(), message, body, None)).await;
     };
 
     let slots = topology.slots(topology.partition(spec.at.position));
@@ -47,14 +45,14 @@ pub(super) async fn run(
     let (reply, mut own_write) = ReplyTo::channel();
     let (done, replicated) = oneshot::channel();
     let early = Early::Callback(Box::new(batch_item(shared.clone(), topology.clone(), spec.clone(), done)));
-    submit(shared, topology, spec, (message, body), OwnPart { owned, stand_in: 0, reply }, early);
+    submit(shared, topology, spec, (message, body), OwnPart { owned, stand_in: 0, reply }, early, None);
 
     // A lane that drops a job has stopped, and may have run it before.
     let (executed, mut durable_slots) = replicated.await.map_err(|_| RequestError::Unknown)?;
-    if let Some(ver) = executed.as_ref().err().and_then(newer_ver) {
-        return Ok(Ran::Overtaken(ver));
-    }
-    let Executed { reply, item, later_write, .. } = executed.map_err(RequestError::of_update)?;
+    let Executed { reply, item, later_write, charge, .. } = match executed {
+        Ok(executed) => executed,
+        Err(failure) => return Ran::refused(failure),
+    };
     let Some(item) = item else {
         return Ok(Ran::Written(Written::nothing(reply, later_write)));
     };
@@ -72,7 +70,7 @@ pub(super) async fn run(
     if !are_all(durable_slots) {
         shared.metrics.unbatched_bulk_writes.increment(1);
         let mut write = Box::new(QuorumWrite::new(shared, topology, spec.clone())?);
-        write.resume(&item, durable_slots);
+        write.resume(item, charge, durable_slots);
         return Box::pin(write.complete(reply)).await;
     }
     shared.metrics.batched_bulk_writes.increment(1);
@@ -131,7 +129,7 @@ fn batch_item(
 impl QuorumWrite {
     /// Counts the owners of `durable_slots` as acknowledged, and sends the item to the other replicas, which may include
     /// this node.
-    fn resume(&mut self, item: &Bytes, durable_slots: u16) {
+    fn resume(&mut self, item: Bytes, charge: Option<RowCharge>, durable_slots: u16) {
         // The batch's delay would distort the staleness prediction.
         self.trace = None;
 
@@ -139,6 +137,6 @@ impl QuorumWrite {
             self.tally.unsent().filter(|(_, ask)| ask.stand_in == 0 && ask.owned & !durable_slots == 0);
         let acked: Vec<AskId> = acked.map(|(id, _)| id).collect();
         acked.into_iter().for_each(|id| self.tally.acked(id));
-        self.send_to_others(item);
+        self.send_to_others(item, charge);
     }
 }

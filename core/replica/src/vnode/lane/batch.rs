@@ -10,8 +10,8 @@ use crate::{
     env::{BoxFuture, Env, Pace},
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     store::{
-        Counts, Families, Lsn, Peek, Progress, RowKey, RowReader, Store, StoreError, SumChange, Total,
-        TotalChange, Write,
+        BoundedRow, Counts, Families, Lsn, Peek, Progress, RowKey, RowReader, Store, StoreError, SumChange,
+        Total, TotalChange, Write,
         row::{Body, GONE, Notes, Row, Share},
         weigh,
     },
@@ -34,6 +34,7 @@ use crate::{
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::stream::FuturesUnordered;
 use rondel_proto::id::{Actor, Position};
+use rondel_spool::RowCharge;
 use rustc_hash::FxHashMap;
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tokio::sync::watch;
@@ -85,9 +86,17 @@ pub(crate) struct Side {
     pub(crate) loads: FuturesUnordered<BoxFuture<Loaded>>,
 }
 
-pub(crate) struct Loaded {
-    pub(crate) rows: Vec<RowKey>,
-    pub(crate) values: Result<Vec<Option<Bytes>>, StoreError>,
+/// What parked jobs have waited for.
+pub(crate) enum Loaded {
+    Rows {
+        rows: Vec<RowKey>,
+        values: Result<Vec<BoundedRow>, StoreError>,
+    },
+    /// The memory for the first job on a row; `None` after its deadline.
+    Memory {
+        at: RowKey,
+        charge: Option<RowCharge>,
+    },
 }
 
 /// Whether a row has a garbage collection entry, but is no tombstone.
@@ -482,12 +491,12 @@ impl Side {
             self.marked.clear();
             self.staged.clear();
         }
-        while let Some(rows) = self.parked.next_load() {
-            let read = self.store.read(rows.clone());
+        while let Some((rows, bytes_max)) = self.parked.next_load() {
+            let read = self.store.read_bounded(rows.clone(), bytes_max);
             let wait = self.waits.begin(WaitKind::DiskRead);
             self.loads.push(Box::pin(async move {
                 let _wait = wait;
-                Loaded { rows, values: read.await }
+                Loaded::Rows { rows, values: read.await }
             }));
         }
     }

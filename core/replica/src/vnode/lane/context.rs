@@ -23,6 +23,7 @@ use crate::{
     },
 };
 use rondel_proto::id::{NodeId, Position};
+use rondel_spool::RowBudget;
 use std::sync::{
     Arc, OnceLock,
     atomic::{AtomicBool, Ordering},
@@ -50,6 +51,7 @@ pub struct LaneContext {
     pub followers: Arc<Followers>,
     pub marks: Arc<Marks>,
     pub oversized: Arc<OversizedRows>,
+    pub row_budget: Arc<RowBudget>,
     pub acceptors: Acceptors,
     /// Whether each write of a vnode's own state is checked against the keys that it names. Only tests enable this.
     pub audits_vnodes: bool,

@@ -8,8 +8,8 @@ use crate::{
     store::RowKey,
     vnode::marks::MarkDeferral,
     vnode::{
-        RegisterOp, delta::interval::Interval, fence::Fence, fetch::FetchOptions, service::ErasedService,
-        state::Digest,
+        RegisterOp, delta::interval::Interval, fence::Fence, fetch::FetchOptions, row_memory::JobMemory,
+        service::ErasedService, state::Digest,
     },
 };
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use rondel_proto::{
     Msg,
     id::{Dot, Hlc, Position, RequestId},
 };
+use rondel_spool::{RowBudget, RowCharge};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -36,6 +37,7 @@ pub struct Job {
     pub deadline: Instant,
     /// Receives the reply once the job's writes are durable.
     pub reply: ReplyTo,
+    pub memory: JobMemory,
 }
 
 /// The result of a coordinated message, before it is durable.
@@ -49,6 +51,8 @@ pub struct Executed {
     pub(crate) deltas: Option<Bytes>,
     /// The row's timestamp, if the message has not run because that is later than its [`Arrival`].
     pub(crate) later_write: Option<Hlc>,
+    /// The memory for a large item.
+    pub(crate) charge: Option<RowCharge>,
 }
 
 /// A message to be coordinated.
@@ -186,7 +190,24 @@ impl Job {
         reply: ReplyTo,
     ) -> Self {
         let request_id = RequestId::default();
-        Self { service, partition, at, op, fence: Fence::default(), request_id, n: 0, deadline, reply }
+        let memory = JobMemory::default();
+        Self {
+            service,
+            partition,
+            at,
+            op,
+            fence: Fence::default(),
+            request_id,
+            n: 0,
+            deadline,
+            reply,
+            memory,
+        }
+    }
+
+    /// Returns the size of the largest row that the job may load.
+    pub(crate) fn row_bytes_max(&self) -> usize {
+        self.memory.bytes_max().saturating_sub(self.op.bytes()).max(RowBudget::SMALL_BYTES)
     }
 
     /// Returns the position that selects the job's lane.

@@ -9,6 +9,7 @@
 //! until it writes that row.
 
 pub mod batch;
+mod charging;
 pub mod context;
 pub(super) mod dedup;
 pub(super) mod expiring_cache;
@@ -42,11 +43,12 @@ use context::{LaneContext, NodePhase};
 use dedup::DedupCache;
 use futures_util::StreamExt;
 use host::LaneHost;
-use job::{Job, Op};
+use job::{Executed, Job, Op};
 use key_rows::{KeyRows, Reply, Target, When};
 use mailbox::Posted;
 use open_vnodes::OpenVnodes;
-use parked::Fetched;
+use parked::LoadedRows;
+use rondel_spool::RowBudget;
 use std::{sync::Arc, time::Duration};
 use tokio::sync::mpsc;
 
@@ -223,8 +225,8 @@ impl Lane {
         }
     }
 
-    /// Runs a job, or parks it until its rows are here. `fetched` is what a load has just brought.
-    fn take(&mut self, job: Job, fetched: Option<&Fetched>) {
+    /// Runs a job, or parks it until its rows are here. `loaded` is what a load has just brought.
+    fn take(&mut self, mut job: Job, loaded: Option<&LoadedRows>) {
         let context = self.context.clone();
         let now = context.env.now();
         if job.deadline <= now {
@@ -251,12 +253,21 @@ impl Lane {
             side.park(job);
             return;
         }
-        match side.rows_of(&job, fetched) {
-            Some((rows, trusted)) => {
-                let bytes = job.op.bytes() + rows[0].as_ref().map_or(0, Bytes::len);
-                self.host.run(bytes, || self.run_job(job, rows, trusted));
-            }
-            None => side.park(job),
+
+        let rows = side.rows_of(&job, loaded.map(|loaded| &loaded.values));
+        let row_bytes = match &rows {
+            Some(([row, _], _)) => row.as_ref().map_or(0, Bytes::len),
+            None => loaded.map_or(0, |loaded| loaded.skipped_bytes(&job)),
+        };
+        let bytes = job.op.bytes() + row_bytes;
+        if bytes > RowBudget::SMALL_BYTES {
+            let Some(charged) = self.charge(job, row_bytes) else { return };
+            job = charged;
+        }
+
+        match rows {
+            Some((rows, trusted)) => self.host.run(bytes, || self.run_job(job, rows, trusted)),
+            None => self.side(storage).park(job),
         }
     }
 
@@ -317,7 +328,8 @@ impl Lane {
             ));
         };
         family.is_retained = other.is_some() || (job.op.collects() && !context.marks.are_complete(&job.at));
-        let Job { service: index, partition, at, op, fence, request_id, n, deadline, mut reply } = job;
+        let Job { service: index, partition, at, op, fence, request_id, n, deadline, mut reply, memory } =
+            job;
         let target = Target { service, index, partition, at: &at, n, topology: topology.as_deref() };
         let call = || Call {
             key: &at.key,
@@ -349,7 +361,7 @@ impl Lane {
                     family.beside.extend(target.stray_mark());
                 }
                 let failed = executed.as_ref().err().cloned();
-                early.send(executed);
+                early.send(executed.map(|executed| Executed { charge: memory.charge.clone(), ..executed }));
                 failed.map_or_else(|| Ok(Reply::written(Bytes::new(), lazy)), Err)
             }
             Op::Absorb { item, stand_in, lazy, is_repair } => {
@@ -379,9 +391,13 @@ impl Lane {
             Ok(Reply { body, when }) => {
                 let side = self.side(service.storage);
                 family.commit(&target, side, &context);
-                match when {
-                    When::Now => reply.send(Ok(body)),
-                    When::Durable | When::Lazy => side.answer(reply, Ok(body), when == When::Lazy),
+                match (when, memory.charge) {
+                    (When::Now, _) => reply.send(Ok(body)),
+                    (_, None) => side.answer(reply, Ok(body), when == When::Lazy),
+                    // Other jobs may be waiting for the memory, so even a lazy write asks for a sync.
+                    (_, Some(charge)) => {
+                        side.answer(charging::keep_until_reply(charge, reply), Ok(body), false)
+                    }
                 }
             }
             Err(failure) => reply.send(Err(failure)),
@@ -453,17 +469,24 @@ impl Lane {
         }
     }
 
-    /// Resumes the jobs that waited for these rows.
+    /// Resumes the jobs that waited for rows or for memory.
     fn resume(&mut self, storage: Storage, loaded: Loaded) {
         let parked = &mut self.side(storage).parked;
-        match loaded.values {
-            Ok(values) => {
-                let (fetched, jobs) = parked.arrived(&loaded.rows, values);
-                jobs.into_iter().for_each(|job| self.take(job, Some(&fetched)));
+        match loaded {
+            Loaded::Rows { rows, values: Ok(values) } => {
+                let (loaded, jobs) = parked.arrived(&rows, values);
+                jobs.into_iter().for_each(|job| self.take(job, Some(&loaded)));
             }
-            Err(error) => {
-                let jobs = parked.failed(&loaded.rows);
+            Loaded::Rows { rows, values: Err(error) } => {
+                let jobs = parked.failed(&rows);
                 jobs.into_iter().for_each(|job| job.fail(Failure::because(FailureCode::StoreFailed, &error)));
+            }
+            Loaded::Memory { at, charge } => {
+                let mut jobs = parked.released(&[at]);
+                if let Some(first) = jobs.first_mut() {
+                    first.memory.charge = charge;
+                }
+                jobs.into_iter().for_each(|job| self.take(job, None));
             }
         }
     }

@@ -4,8 +4,9 @@
 //! during a load, and may write those rows. Such a write is newer than the load's result, so the job sees the write.
 
 use super::job::Job;
-use crate::store::RowKey;
+use crate::store::{BoundedRow, RowKey};
 use bytes::Bytes;
+use rondel_spool::RowBudget;
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 
@@ -18,12 +19,27 @@ const PARKED_JOBS_MAX: usize = 4_096;
 /// The current values of loaded rows.
 pub(crate) type Fetched = FxHashMap<RowKey, Option<Bytes>>;
 
+/// The result of a load.
+#[derive(Default)]
+pub(crate) struct LoadedRows {
+    pub(crate) values: Fetched,
+    /// The sizes of the rows that were too large for their jobs' memory.
+    skipped: FxHashMap<RowKey, usize>,
+}
+
+impl LoadedRows {
+    /// Returns the size of the largest row of a job that the load has skipped, or 0.
+    pub(crate) fn skipped_bytes(&self, job: &Job) -> usize {
+        job.rows().filter_map(|row| self.skipped.get(row).copied()).max().unwrap_or(0)
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Parked {
     /// The parked jobs of each row, in arrival order.
     jobs: FxHashMap<RowKey, Vec<Job>>,
-    /// The rows to load, grouped by job.
-    wanted: VecDeque<Vec<RowKey>>,
+    /// The rows to load, grouped by job, and the size up to which they are loaded.
+    wanted: VecDeque<(Vec<RowKey>, usize)>,
     loading: FxHashMap<RowKey, Loading>,
     jobs_count: usize,
 }
@@ -53,8 +69,13 @@ impl Parked {
                 let new = || Loading { loads: 0, written: staged.get(row).cloned() };
                 self.loading.entry(row.clone()).or_insert_with(new).loads += 1;
             }
-            self.wanted.push_back(rows);
+            self.wanted.push_back((rows, job.row_bytes_max()));
         }
+        self.hold(job);
+    }
+
+    /// Parks a job without loading its rows.
+    pub(crate) fn hold(&mut self, job: Job) {
         self.jobs.entry(job.at.clone()).or_default().push(job);
         self.jobs_count += 1;
     }
@@ -71,20 +92,30 @@ impl Parked {
         }
     }
 
-    /// The rows of the next load, if any are wanted.
-    pub(crate) fn next_load(&mut self) -> Option<Vec<RowKey>> {
-        let mut rows = self.wanted.pop_front()?;
-        while self.wanted.front().is_some_and(|more| rows.len() + more.len() <= LOAD_ROWS_MAX) {
-            rows.extend(self.wanted.pop_front().into_iter().flatten());
+    /// The rows of the next load and their size limit, if any are wanted. A large row has a load of its own.
+    pub(crate) fn next_load(&mut self) -> Option<(Vec<RowKey>, usize)> {
+        let (mut rows, bytes_max) = self.wanted.pop_front()?;
+        while let Some((more, more_bytes_max)) = self.wanted.front_mut()
+            && bytes_max.max(*more_bytes_max) <= RowBudget::SMALL_BYTES
+            && rows.len() + more.len() <= LOAD_ROWS_MAX
+        {
+            rows.append(more);
+            self.wanted.pop_front();
         }
-        Some(rows)
+        Some((rows, bytes_max))
     }
 
     /// Completes a load, and returns the rows' current values and the jobs that waited for them.
-    pub(crate) fn arrived(&mut self, rows: &[RowKey], values: Vec<Option<Bytes>>) -> (Fetched, Vec<Job>) {
-        let newest = |(row, value): (&RowKey, _)| (row.clone(), self.landed(row).unwrap_or(value));
-        let fetched = rows.iter().zip(values).map(newest).collect();
-        (fetched, self.released(rows))
+    pub(crate) fn arrived(&mut self, rows: &[RowKey], values: Vec<BoundedRow>) -> (LoadedRows, Vec<Job>) {
+        let mut loaded = LoadedRows::default();
+        loaded.values.reserve(rows.len());
+        for (row, value) in rows.iter().zip(values) {
+            match self.landed(row).map_or(value, BoundedRow::Loaded) {
+                BoundedRow::Loaded(value) => drop(loaded.values.insert(row.clone(), value)),
+                BoundedRow::TooLarge(bytes) => drop(loaded.skipped.insert(row.clone(), bytes)),
+            }
+        }
+        (loaded, self.released(rows))
     }
 
     /// Abandons a load, and returns the jobs that waited for it.
@@ -106,7 +137,8 @@ impl Parked {
         written
     }
 
-    fn released(&mut self, rows: &[RowKey]) -> Vec<Job> {
+    /// Returns the jobs that are parked on these rows.
+    pub(crate) fn released(&mut self, rows: &[RowKey]) -> Vec<Job> {
         let released: Vec<Job> = rows.iter().filter_map(|row| self.jobs.remove(row)).flatten().collect();
         self.jobs_count -= released.len();
         released
@@ -141,6 +173,7 @@ mod tests {
             n: 3,
             deadline: env.now(),
             reply: ReplyTo::new(drop),
+            memory: Default::default(),
         }
     }
 
@@ -156,12 +189,12 @@ mod tests {
     async fn what_is_written_while_a_load_is_on_its_way_is_what_the_job_is_given() {
         let (env, mut parked) = (Env::production(), Parked::default());
         parked.park(job(&env, "a", fetch(false)), &Fetched::default());
-        let rows = parked.next_load().unwrap();
+        let (rows, _) = parked.next_load().unwrap();
         parked.written(&row("a"), &value("newer"));
         parked.written(&row("b"), &value("nobody waits for it"));
-        let (fetched, jobs) = parked.arrived(&rows, vec![value("older")]);
-        assert_eq!((fetched.len(), jobs.len()), (1, 1));
-        assert_eq!(fetched[&row("a")], value("newer"));
+        let (fetched, jobs) = parked.arrived(&rows, vec![BoundedRow::Loaded(value("older"))]);
+        assert_eq!((fetched.values.len(), jobs.len()), (1, 1));
+        assert_eq!(fetched.values[&row("a")], value("newer"));
         assert!(parked.is_empty() && parked.loading.is_empty());
     }
 
@@ -171,10 +204,10 @@ mod tests {
         let staged = Fetched::from_iter([(row("hint"), value("staged"))]);
         let op = Op::RemoveStray { digest: crate::vnode::Digest(0), hints: vec![row("hint")] };
         parked.park(job(&env, "a", op), &staged);
-        let rows = parked.next_load().unwrap();
+        let (rows, _) = parked.next_load().unwrap();
         assert_eq!(rows, [row("a"), row("hint")], "all rows of a job come with one load");
-        let (fetched, _) = parked.arrived(&rows, vec![value("a"), None]);
-        assert_eq!(fetched[&row("hint")], value("staged"));
+        let (fetched, _) = parked.arrived(&rows, [value("a"), None].map(BoundedRow::Loaded).into());
+        assert_eq!(fetched.values[&row("hint")], value("staged"));
     }
 
     #[tokio::test]
@@ -184,7 +217,7 @@ mod tests {
             parked.park(job(&env, "a", fetch(digest)), &Fetched::default());
         }
         parked.park(job(&env, "b", fetch(false)), &Fetched::default());
-        let rows = parked.next_load().unwrap();
+        let (rows, _) = parked.next_load().unwrap();
         assert_eq!(rows, [row("a"), row("b")]);
         assert_eq!(parked.next_load(), None);
         let digests = |jobs: Vec<Job>| -> Vec<_> {

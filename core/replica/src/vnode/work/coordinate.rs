@@ -62,7 +62,13 @@ impl Lane {
                     family.after = After::Item(Put { item: item.clone(), n_val, mine, digest });
                 }
                 let reply = remembered.unwrap_or_default();
-                return Ok(Executed { reply, item: Some(item), deltas: None, later_write: None });
+                return Ok(Executed {
+                    reply,
+                    item: Some(item),
+                    deltas: None,
+                    later_write: None,
+                    charge: None,
+                });
             }
         }
         // An unknown request may have run before a restart, so running its retry could apply it twice.
@@ -74,11 +80,17 @@ impl Lane {
         let ran =
             self.call(family, target, Call { stamping: stamping.as_ref(), ..call }, (message, body), None);
         if let Some(held) = stamping.and_then(Stamping::into_later_write).filter(|_| ran.is_err()) {
-            return Ok(Executed { reply: Bytes::new(), item: None, deltas: None, later_write: Some(held) });
+            return Ok(Executed {
+                reply: Bytes::new(),
+                item: None,
+                deltas: None,
+                later_write: Some(held),
+                charge: None,
+            });
         }
         let Ran { reply, put, actor } = ran?;
         let Some(item) = put else {
-            return Ok(Executed { reply, item: None, deltas: None, later_write: None });
+            return Ok(Executed { reply, item: None, deltas: None, later_write: None, charge: None });
         };
 
         let item = self.context.histories.without_forgotten(service, at, item, &self.context.env);
@@ -94,7 +106,7 @@ impl Lane {
 
         family.after = After::Item(Put { item: item.clone(), n_val: target.n, mine, digest });
         family.hints = Some((stand_in, digest));
-        Ok(Executed { reply, item: Some(item), deltas, later_write: None })
+        Ok(Executed { reply, item: Some(item), deltas, later_write: None, charge: None })
     }
 
     /// Calls a handler, which coordinates unless it may leave a `deferred` reply. A panic discards the vnode and the call's

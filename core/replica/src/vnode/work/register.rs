@@ -8,7 +8,7 @@ use crate::{
     },
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::Partition,
-    store::{Peek, RowKey},
+    store::RowKey,
     topology::Topology,
     vnode::{
         Digest, ErasedService,
@@ -25,6 +25,7 @@ use crate::{
 };
 use bytes::Bytes;
 use rondel_proto::{Msg, Wire};
+use rondel_spool::RowBudget;
 use std::sync::atomic::Ordering::SeqCst;
 
 /// An operation on a register's row.
@@ -216,10 +217,10 @@ pub(in crate::vnode) fn read_at_once(
     with_item: bool,
 ) -> Option<Answer> {
     context.acceptors.may_vote(topology, partition, n).ok()?;
-    let content = match context.durable.peek(at) {
-        Peek::Known(row) => Content::of(service, at, row.as_ref(), true),
-        Peek::Unknown => Content::of(service, at, context.durable.look(at)?.as_ref(), false),
-    };
+    // The lane charges the memory for a large row.
+    let (row, is_trusted) =
+        crate::vnode::fetch::look_up(&*context.durable, at, RowBudget::SMALL_BYTES)?.ok()?;
+    let content = Content::of(service, at, row.as_ref(), is_trusted);
     let held = decode(&content).ok()?;
     check_n(held.as_ref(), n).ok()?;
     // These come after the lookup, during which the row may have been written, handed off or lost.

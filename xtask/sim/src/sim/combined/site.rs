@@ -39,6 +39,8 @@ use std::{
     time::Duration,
 };
 
+/// A memory budget that each large row exceeds.
+const ONE_ROW_AT_A_TIME: usize = 256 << 10;
 /// Long enough for the failure detector to notice a node that is down or cut off.
 pub(super) const DETECTION: Duration = Duration::from_secs(12);
 /// Ends a wait for something that must happen eventually. Far above the longest retry period.
@@ -274,6 +276,9 @@ impl Site {
                 let has_btrees = starts.fetch_add(1, Ordering::Relaxed) < btree_starts;
                 options.earlier_format = has_btrees.then_some(EarlierFormat::Blocks);
                 let builder = builder.store_options(options).recorder(recorder.clone());
+                let has_small_store = for_services.scenario.swarm.knobs.is_on(Knob::SmallStore);
+                let builder =
+                    if has_small_store { builder.row_memory_bytes(ONE_ROW_AT_A_TIME) } else { builder };
                 let builder = match for_services.scenario.focus {
                     Focus::Objects => for_services.plan.add_object_services(builder),
                     _ => Node::add_vnodes(builder, &for_services),

@@ -37,7 +37,8 @@ pub(crate) enum Knob {
     LargeValues,
     /// Whether clients touch some objects.
     Touches,
-    /// Whether the stores get the small caches, backlogs and segments that the seed draws.
+    /// Whether the stores get the small caches, backlogs and segments that the seed draws, and the nodes the memory for one
+    /// large row at a time.
     SmallStore,
     /// Whether the founders keep their rows in B-trees until their next start, which converts them.
     Btrees,

@@ -1,0 +1,49 @@
+//! Metrics of a node's memory.
+
+use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
+use rondel_spool::{RowBudget, RowRole};
+
+/// The metrics that publish a [`RowBudget`], and the store's memory beside it.
+#[derive(Clone)]
+pub struct MemoryMetrics {
+    roles: [Gauge; RowRole::ALL.len()],
+    caches: Gauge,
+    memtables: Gauge,
+    waits: Counter,
+    refusals: Counter,
+}
+
+impl MemoryMetrics {
+    pub(super) fn register() -> Self {
+        describe_gauge!("rondel_core_memory_bytes", Unit::Bytes, "memory in use, by part");
+        describe_counter!(
+            "rondel_core_memory_waits_total",
+            Unit::Count,
+            "waits for the memory of a large row"
+        );
+        describe_counter!(
+            "rondel_core_memory_refusals_total",
+            Unit::Count,
+            "requests that got no memory for a large row in time"
+        );
+
+        let part = |part: &'static str| gauge!("rondel_core_memory_bytes", "part" => part);
+        Self {
+            roles: ["reads", "updates", "replicas"].map(part),
+            caches: part("caches"),
+            memtables: part("memtables"),
+            waits: counter!("rondel_core_memory_waits_total"),
+            refusals: counter!("rondel_core_memory_refusals_total"),
+        }
+    }
+
+    pub fn publish(&self, budget: &RowBudget, cache_bytes: u64, memtable_bytes: u64) {
+        for (gauge, role) in self.roles.iter().zip(RowRole::ALL) {
+            gauge.set(budget.used_bytes(role) as f64);
+        }
+        self.caches.set(cache_bytes as f64);
+        self.memtables.set(memtable_bytes as f64);
+        self.waits.absolute(budget.waits());
+        self.refusals.absolute(budget.refusals());
+    }
+}
