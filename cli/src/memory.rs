@@ -28,16 +28,20 @@ pub(crate) fn in_small_pages() {
     }
 }
 
-/// Lets the allocator keep free pages for ten seconds instead of one. Each purge makes the buffers of large values fault
-/// their pages in again, which costs ten times as much as filling them. `MIMALLOC_PURGE_DELAY` overrides this.
+/// Sets how long the allocator keeps free pages. Each purge makes the buffers of large values fault their pages in again,
+/// which costs ten times as much as filling them. But kept pages can double the memory of a burst, for which a small node
+/// has no room. `MIMALLOC_PURGE_DELAY` overrides this.
 #[expect(unsafe_code, reason = "no library has a safe function for it")]
-pub(crate) fn delay_purges() {
+pub(crate) fn set_purge_delay(memory_bytes: Option<u64>) {
     /// `mi_option_purge_delay` of `mimalloc.h`, which the bindings omit.
     const OPTION: libmimalloc_sys::mi_option_t = 15;
-    const DELAY_MS: std::ffi::c_long = 10_000;
+    const AMPLE_MEMORY_BYTES: u64 = 2 << 30;
+
+    let is_small = memory_bytes.is_some_and(|bytes| bytes < AMPLE_MEMORY_BYTES);
+    let delay_ms = if is_small { 10 } else { 10_000 };
 
     // SAFETY: the call stores one integer, before the node starts its threads.
-    unsafe { libmimalloc_sys::mi_option_set_default(OPTION, DELAY_MS) }
+    unsafe { libmimalloc_sys::mi_option_set_default(OPTION, delay_ms) }
 }
 
 /// The park hook of a node's threads. Memory freed by other threads returns to the allocating thread's heap, and only

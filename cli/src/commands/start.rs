@@ -117,7 +117,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     }
 
     memory::in_small_pages();
-    memory::delay_purges();
+    memory::set_purge_delay(config.memory_bytes);
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     builder
         .worker_threads(config.workers)

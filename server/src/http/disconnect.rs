@@ -105,12 +105,24 @@ impl<S: AsyncRead + Unpin> DisconnectStream<S> {
     }
 }
 
+/// An upload that waits for the spool holds about three reads, which no budget counts. Hyper would read as much as the
+/// longest header.
+const READ_BYTES_MAX: usize = 128 << 10;
+
 impl<S: AsyncRead + Unpin> AsyncRead for DisconnectStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if buffer.remaining() > READ_BYTES_MAX {
+            let mut part = ReadBuf::new(buffer.initialize_unfilled_to(READ_BYTES_MAX));
+            let read = self.poll_read(cx, &mut part);
+            let bytes = part.filled().len();
+            buffer.advance(bytes);
+            return read;
+        }
+
         let peeked = self.peeked.take_if(|_| buffer.remaining() > 0);
         buffer.put_slice(peeked.as_slice());
 
