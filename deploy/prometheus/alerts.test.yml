@@ -752,6 +752,16 @@ tests:
         eval_time: 15m
         exp_samples: [{ labels: '{alertname="RondelSpoolFails"}', value: 1 }]
 
+  - name: large requests keep waiting for memory in vain
+    interval: 1m
+    input_series:
+      - *scraped
+      - { series: 'rondel_core_memory_refusals_total{job="rondel", instance="a"}', values: 0+1x20 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{ labels: '{alertname="RondelMemoryShort"}', value: 1 }]
+
   - name: a broken hook fails writes before they reach core
     interval: 15s
     input_series:

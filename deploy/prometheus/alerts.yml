@@ -687,6 +687,15 @@ groups:
           description: "The spool of {{ $labels.instance }} is full or failing."
           runbook: docs/using/limits.md#slow-clients
 
+      - alert: RondelMemoryShort
+        expr: rate(rondel_core_memory_refusals_total[2m]) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Requests for large values are refused for lack of memory.
+          description: "{{ $labels.instance }} has more such requests than it can serve in time."
+          runbook: docs/operating/sizing.md#large-values
+
   - name: rondel-transactions
     rules:
       - alert: RondelIntentsOld

@@ -36,6 +36,7 @@ pub(super) const NUMBERS: &[&str] = &[
     "rondel_core_future_timestamp_seconds",
     "rondel_core_hot_key_refusals_total",
     "rondel_core_link_lag_seconds",
+    "rondel_core_memory_refusals_total",
     "rondel_core_read_repairs_total",
     "rondel_core_replica_operations_total",
     "rondel_core_shed_requests_total",

@@ -166,6 +166,8 @@ pub struct RecentEvents {
     pub hot_key_refusals: u64,
     /// Client requests refused in the last five minutes because the node had more than it could serve in time.
     pub shed_requests: u64,
+    /// Requests refused in the last five minutes because they got no memory for a large value in time.
+    pub memory_refusals: u64,
     /// MapReduce jobs that have ended in the last five minutes, without those that were cancelled.
     pub jobs: u64,
     /// MapReduce jobs that have failed, have timed out or were refused in the last five minutes.

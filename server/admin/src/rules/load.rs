@@ -40,7 +40,14 @@ pub(super) fn findings(status: &Status, speaking: &[&NodeStatus]) -> Vec<Finding
         let is_overloaded = load.lowest_per_s > (SHARE_MAX * share_per_s).max(BUSY_PER_S);
         is_overloaded.then(|| imbalance(node, load.mean_per_s / share_per_s))
     });
-    imbalanced.chain(speaking.iter().flat_map(|node| [refusals(node), shedding(node)]).flatten()).collect()
+    imbalanced
+        .chain(
+            speaking
+                .iter()
+                .flat_map(|node| [refusals(node), shedding(node), memory_shortage(node)])
+                .flatten(),
+        )
+        .collect()
 }
 
 fn shedding(node: &NodeStatus) -> Option<Finding> {
@@ -54,6 +61,17 @@ fn shedding(node: &NodeStatus) -> Option<Finding> {
         ),
         "Its requests have piled up. Refusing the excess keeps the others fast.",
         "send fewer requests at once, or add nodes; `rondel log slow` shows what the requests wait for",
+    );
+    Some(finding.about(&node.name))
+}
+
+fn memory_shortage(node: &NodeStatus) -> Option<Finding> {
+    let refused = Some(node.vitals.as_ref()?.lately.memory_refusals).filter(|refused| *refused > 0)?;
+    let finding = Finding::new(
+        (Warning, "memory-short"),
+        format!("{} had no memory for {} requests in the last five minutes", node.name, HumanCount(refused)),
+        "Requests for values of over 128 KiB take turns, so that the node stays within its memory. These waited too long.",
+        "send fewer requests for large values at once, allow them a longer timeout, or give the node more memory",
     );
     Some(finding.about(&node.name))
 }
@@ -150,6 +168,14 @@ mod tests {
         vitals.lately.shed_requests = 1_200;
         let [finding] = &found(10, (1_000.0, 1_000.0), vitals)[..] else { panic!() };
         assert_eq!(finding.what, "a refused 1,200 requests as overloaded in the last five minutes");
+    }
+
+    #[test]
+    fn a_node_that_lacks_the_memory_for_large_values_is_reported() {
+        let mut vitals = Vitals::default();
+        vitals.lately.memory_refusals = 12;
+        let [finding] = &found(10, (1_000.0, 1_000.0), vitals)[..] else { panic!() };
+        assert_eq!(finding.what, "a had no memory for 12 requests in the last five minutes");
     }
 
     #[test]

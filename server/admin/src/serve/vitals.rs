@@ -97,6 +97,7 @@ struct Point {
     replica_operations: u64,
     hot_key_refusals: u64,
     shed_requests: u64,
+    memory_refusals: u64,
     jobs_ok: u64,
     jobs_failed: u64,
     index_reads: u64,
@@ -277,6 +278,7 @@ impl WatchState {
             compared: counted(&["rondel_core_compared_partitions_total"]),
             replica_operations: counted(&["rondel_core_replica_operations_total"]),
             hot_key_refusals: counted(&["rondel_core_hot_key_refusals_total"]),
+            memory_refusals: counted(&["rondel_core_memory_refusals_total"]),
             shed_requests: counted(&[
                 "rondel_core_shed_requests_total",
                 "rondel_admission_shed_requests_total",
@@ -341,6 +343,7 @@ fn lately(points: &VecDeque<Point>) -> RecentEvents {
             && points.front().is_some_and(|point| point.compared > 0),
         hot_key_refusals: grown(|point| point.hot_key_refusals, 5),
         shed_requests: grown(|point| point.shed_requests, 5),
+        memory_refusals: grown(|point| point.memory_refusals, 5),
         jobs: grown(|point| point.jobs_ok + point.jobs_failed, 5),
         jobs_failed: grown(|point| point.jobs_failed, 5),
         index_reads: grown(|point| point.index_reads, 5),
