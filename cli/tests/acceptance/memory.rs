@@ -14,6 +14,7 @@ const VALUE_BYTES: usize = 4_000_000;
 const CLIENTS: usize = 64;
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "it samples a real process")]
 fn every_operation_on_large_values_stays_within_the_memory_of_the_node() {
     let memory = format!("node.memory_bytes={MEMORY_MIB}MiB");
     let dev = Dev::with_flags(1, &["--s3", "--dynamodb"], &[&memory], Vec::new());
@@ -34,7 +35,6 @@ fn every_operation_on_large_values_stays_within_the_memory_of_the_node() {
             running.into_iter().map(|client| client.join().unwrap()).collect()
         });
 
-        println!("{name}: {peak_mib} MiB, {} served", outcomes.iter().flatten().count());
         assert!(outcomes.iter().any(Result::is_ok), "{name}: {:.300}", outcomes[0].as_ref().unwrap_err());
         excesses.extend((peak_mib > MEMORY_MIB).then_some((name, peak_mib)));
     }

@@ -5,9 +5,7 @@
 
 mod entities;
 mod feeds;
-mod memory;
 mod overload;
-mod relay;
 mod retries;
 mod time;
 mod transactions;
@@ -20,7 +18,8 @@ use metrics::{
     Counter, Gauge, Histogram, Recorder, Unit, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
 };
-use relay::RelayMetrics;
+use rondel_spool::MemoryMetrics;
+use rondel_transport::meters::RelayMetrics;
 use std::{sync::Arc, time::Duration};
 use time::TimeMetrics;
 use transactions::TransactionMetrics;
@@ -98,7 +97,7 @@ pub struct Metrics {
     pub registers: RegisterMetrics,
     pub value_log: ValueLogMetrics,
     pub runs: RunMetrics,
-    pub memory: memory::MemoryMetrics,
+    pub memory: MemoryMetrics,
     pub relay: RelayMetrics,
     pub workers: WorkerMetrics,
     pub feeds: FeedMetrics,
@@ -202,7 +201,7 @@ impl Metrics {
                 registers: of_registers(),
                 value_log: ValueLogMetrics::register(),
                 runs: RunMetrics::register(),
-                memory: memory::MemoryMetrics::register(),
+                memory: MemoryMetrics::register(),
                 relay: RelayMetrics::register(),
                 workers: WorkerMetrics::register(recorder),
                 feeds: FeedMetrics::register(),

@@ -9,6 +9,7 @@
 
 mod budget;
 mod file;
+mod meters;
 mod rows;
 mod shares;
 mod spool;
@@ -16,6 +17,8 @@ mod turnstiles;
 
 pub use budget::{Budget, Buffer, Reservation};
 pub use file::SpoolFile;
+#[doc(hidden)]
+pub use meters::MemoryMetrics;
 pub use rows::{RowBudget, RowBudgetError, RowCharge, RowRole};
 pub use spool::{Spool, SpoolError};
 pub use turnstiles::Turnstiles;

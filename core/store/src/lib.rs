@@ -56,7 +56,7 @@ pub use hash_tree::{CellSums, SumChange, cell_of, range_of_cell};
 pub use log::{LogConfig, Loss, Recovery};
 pub use log_store::LogStore;
 pub use memory::MemoryStore;
-pub use meters::{FullMergeStats, RunStats, StoreMeters, ValueLogStats};
+pub use meters::{FullMergeStats, RunStats, StoreMeters, StoreStats, ValueLogStats};
 #[doc(hidden)]
 pub use meters::{RunMetrics, ValueLogMetrics};
 #[doc(hidden)]
@@ -201,69 +201,6 @@ pub enum Admission {
     Full,
     /// Free disk space is below the reserve: new client writes are refused, but deletes still work.
     DiskFull,
-}
-
-/// Store statistics, for metrics.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct StoreStats {
-    /// Bytes in memtables, not yet flushed to the data files.
-    pub backlog_bytes: u64,
-    /// The part of `backlog_bytes` in immutable memtables.
-    pub frozen_bytes: u64,
-    /// Bytes of write-ahead log that crash recovery would replay. 0 for a store without a log.
-    pub log_bytes: u64,
-    /// Bytes of rows held in the cache.
-    pub cache_bytes: u64,
-    /// Bytes of Bloom filters, and of the cached indexes and filters of sorted runs.
-    pub filter_bytes: u64,
-    /// Peeks answered from memory.
-    pub hits: u64,
-    /// Hits answered by the row cache.
-    pub cache_hits: u64,
-    /// Hits answered by a Bloom filter negative.
-    pub denied: u64,
-    /// Disk reads that found no row: Bloom filter false positives, or reads before the filter was ready.
-    pub vain_reads: u64,
-    /// Peeks that required a disk read.
-    pub misses: u64,
-    /// Group commits completed.
-    pub commits: u64,
-    /// Batches made durable.
-    pub batches: u64,
-    /// Bytes of keys and values applied. Write amplification is `written_bytes` plus `table_written_bytes`, divided by
-    /// this.
-    pub applied_bytes: u64,
-    /// Bytes written to the log, including the zeros that preallocate new segments.
-    pub written_bytes: u64,
-    /// Bytes written to the data files.
-    pub table_written_bytes: u64,
-    /// Total size of the data files, in bytes.
-    pub file_bytes: u64,
-    /// Data file compactions completed.
-    pub compactions: u64,
-    /// Bytes reclaimed by compaction.
-    pub compacted_bytes: u64,
-    /// Bytes of value log: segments that recovery no longer needs, retained for their values.
-    pub kept_bytes: u64,
-    /// Bytes of live values in the log, including keys and checksums.
-    pub value_bytes: u64,
-    /// Segments whose live values log garbage collection has rewritten.
-    pub collected_segments: u64,
-    /// Complete passes of the scrubber.
-    pub scrub_rounds: u64,
-    /// Rows that the scrubber has verified.
-    pub scrubbed_rows: u64,
-    /// Bytes that the scrubber has verified.
-    pub scrubbed_bytes: u64,
-    /// Corrupt rows and unreadable files that the scrubber has found and that are not yet repaired. Counts the previous
-    /// pass or the current one, whichever found more.
-    pub damaged_rows: u64,
-    /// Time taken to open the store.
-    pub opening: Duration,
-    /// Batches replayed from the log on open.
-    pub recovered_batches: u64,
-    /// The share of the ring in lost ranges, in parts per million. See [`Store::gaps`].
-    pub gap_ppm: u64,
 }
 
 /// The on-disk storage backend. It is fixed when the data directory is created.

@@ -18,6 +18,8 @@
 //! 5. `transport/tunnel.rs` and `relay.rs`: the routes around a cut link.
 
 #[doc(hidden)]
+pub mod meters;
+#[doc(hidden)]
 pub mod reply;
 #[doc(hidden)]
 pub mod score;

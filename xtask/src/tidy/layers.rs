@@ -25,7 +25,7 @@ const CRATES: [(&str, Layers); 5] = [
         "core/membership/src",
         &[&["cluster_time", "missed"], &["liveness"], &["consensus", "membership"], &["topology"]],
     ),
-    ("core/transport/src", &[&["reply", "score", "window"], &["transport"]]),
+    ("core/transport/src", &[&["reply", "score", "window"], &["transport"], &["meters"]]),
     (
         "core/replica/src",
         &[

@@ -13,7 +13,8 @@ pub struct RelayMetrics {
 
 impl RelayMetrics {
     /// Registers the metrics with the thread's current recorder.
-    pub(super) fn register() -> Self {
+    #[must_use]
+    pub fn register() -> Self {
         describe_gauge!(
             "rondel_core_relayed_links",
             Unit::Count,

@@ -1,7 +1,7 @@
 //! Metrics of a node's memory.
 
+use crate::{RowBudget, RowRole};
 use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
-use rondel_spool::{RowBudget, RowRole};
 
 /// The metrics that publish a [`RowBudget`], and the store's memory beside it.
 #[derive(Clone)]
@@ -14,7 +14,9 @@ pub struct MemoryMetrics {
 }
 
 impl MemoryMetrics {
-    pub(super) fn register() -> Self {
+    /// Registers the metrics with the thread's current recorder.
+    #[must_use]
+    pub fn register() -> Self {
         describe_gauge!("rondel_core_memory_bytes", Unit::Bytes, "memory in use, by part");
         describe_counter!(
             "rondel_core_memory_waits_total",
@@ -37,6 +39,7 @@ impl MemoryMetrics {
         }
     }
 
+    /// Publishes the memory that is in use.
     pub fn publish(&self, budget: &RowBudget, cache_bytes: u64, memtable_bytes: u64) {
         for (gauge, role) in self.roles.iter().zip(RowRole::ALL) {
             gauge.set(budget.used_bytes(role) as f64);
