@@ -20,7 +20,7 @@ use std::{
 pub enum RowRole {
     /// Collects and merges the replicas of a row.
     Reader,
-    /// Runs an update, and keeps the result until all replicas have it.
+    /// Runs an update, and keeps the result until a quorum has it.
     Coordinator,
     /// Loads or writes its own replica.
     Replica,

@@ -8,6 +8,7 @@ use rondel_core::{
     prelude::*,
     register::{Register, RegisterError},
     request::{Options, RequestError, keep_row_memory, measure_rows_for},
+    ring::position_of,
     testing::{Shape, Sim, TestCluster},
 };
 use std::{future::pending, pin::pin, time::Duration};
@@ -118,5 +119,19 @@ fn a_client_whose_share_is_full_is_refused_and_delays_no_other_request() {
 
         drop(holder);
         assert_eq!(waiting.await, Ok(1));
+    });
+}
+
+#[test]
+fn a_silent_replica_does_not_hold_up_the_updates_of_large_rows() {
+    run(async |cluster| {
+        let owners = cluster.owners_of(position_of(&[b"a"]));
+        let node = cluster.node(owners[0]).await;
+        cluster.pause(owners[2]);
+
+        for _ in 0..5 {
+            let edit = node.table::<Document>().edit("a").into_future();
+            node.env().timeout(Duration::from_millis(300), edit).await.unwrap().unwrap();
+        }
     });
 }

@@ -167,9 +167,12 @@ pub(crate) async fn coordinate(
         };
         match ran {
             Ran::LacksMemory(bytes) => {
-                charge = Some(
-                    Box::pin(wait_for_charge(shared, RowRole::Coordinator, bytes, spec.deadline)).await?,
-                );
+                let granted = wait_for_charge(shared, RowRole::Coordinator, bytes, spec.deadline);
+                charge = Some(Box::pin(granted).await?);
+
+                // The writes that went first may have filled the store's backlog.
+                let admitted = shared.admits_writes(spec.service, spec.frees_room);
+                admitted.map_err(|code| RequestError::of(Failure::new(code)))?;
             }
             Ran::Written(_) if shared.has_withdrawn() => return Err(RequestError::Unknown),
             Ran::Written(written) => return Ok(written),
@@ -280,7 +283,7 @@ struct QuorumWrite {
     sent: SmallVec<[Sent; 4]>,
     item: Bytes,
     body: Bytes,
-    /// The memory for a large item.
+    /// The memory for a large item, until the client has its reply.
     charge: Option<RowCharge>,
     /// The deltas that are offered to each replica before `body`.
     deltas: Option<Bytes>,
@@ -450,6 +453,9 @@ impl QuorumWrite {
             later_write: None,
             row_bytes: self.item.len(),
         });
+
+        // Otherwise one silent replica would hold up all large writes. The transport's queue to it bounds its copies.
+        self.charge = None;
         self.finish_in_background();
         met.map(Ran::Written)
     }

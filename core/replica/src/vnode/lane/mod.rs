@@ -328,7 +328,7 @@ impl Lane {
             ));
         };
         family.is_retained = other.is_some() || (job.op.collects() && !context.marks.are_complete(&job.at));
-        let Job { service: index, partition, at, op, fence, request_id, n, deadline, mut reply, memory } =
+        let Job { service: index, partition, at, op, fence, request_id, n, deadline, mut reply, mut memory } =
             job;
         let target = Target { service, index, partition, at: &at, n, topology: topology.as_deref() };
         let call = || Call {
@@ -361,7 +361,9 @@ impl Lane {
                     family.beside.extend(target.stray_mark());
                 }
                 let failed = executed.as_ref().err().cloned();
-                early.send(executed.map(|executed| Executed { charge: memory.charge.clone(), ..executed }));
+                // The write may meet its quorum without this node's disk, so it takes the charge along.
+                let charge = memory.charge.take();
+                early.send(executed.map(|executed| Executed { charge, ..executed }));
                 failed.map_or_else(|| Ok(Reply::written(Bytes::new(), lazy)), Err)
             }
             Op::Absorb { item, stand_in, lazy, is_repair } => {
