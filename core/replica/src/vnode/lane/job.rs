@@ -17,7 +17,7 @@ use rondel_proto::{
     Msg,
     id::{Dot, Hlc, Position, RequestId},
 };
-use rondel_spool::{RowBudget, RowCharge};
+use rondel_spool::RowCharge;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -205,9 +205,10 @@ impl Job {
         }
     }
 
-    /// Returns the size of the largest row that the job may load.
+    /// Returns the size of the largest row that the job may load. A charge is for at least two copies, so a large write can
+    /// load the row that it replaces without first asking for its size.
     pub(crate) fn row_bytes_max(&self) -> usize {
-        self.memory.bytes_max().saturating_sub(self.op.bytes()).max(RowBudget::SMALL_BYTES)
+        self.memory.bytes_max()
     }
 
     /// Returns the position that selects the job's lane.
