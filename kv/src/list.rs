@@ -23,8 +23,6 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
 /// How long to retry an index that has just returned names before falling back to a scan. On a busy cluster a scan can
 /// return nothing for minutes.
 const INDEX_PATIENCE: Duration = Duration::from_secs(30);
-/// How long to retry the first page of a consistent bucket, which has no scan to fall back to.
-const CONSISTENT_PATIENCE: Duration = Duration::from_secs(5);
 /// The pause between retries of the index.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 /// The initial page size of a bucket listing, since all entries may belong to one bucket. It grows while pages yield
@@ -115,12 +113,11 @@ impl Listing {
         let timeout = timeout.unwrap_or(TIMEOUT_DEFAULT);
         let (client, is_consistent) = (client.clone(), client.is_consistent_type(kind));
         let prefix = client.buckets.place(&prefix).into_owned();
-        let patience = if is_consistent { CONSISTENT_PATIENCE } else { Duration::ZERO };
         let listing = of.map(|(n_val, allow_mult)| Self {
             source: Source::Index(IndexQuery { n: Some(n_val), ..query }),
             scan: List { prefix, now_ms: client.now_ms(), allow_mult },
             until: client.env.now() + timeout,
-            index_until: client.env.now() + patience,
+            index_until: client.env.now(),
             kind: Bytes::copy_from_slice(kind),
             is_consistent,
             client,

@@ -4,6 +4,7 @@
 
 use futures_util::future::join_all;
 use rondel_core::{
+    consensus::Wish,
     node::Builder,
     prelude::*,
     register::{Register, RegisterError},
@@ -17,6 +18,8 @@ const KEY: &str = "key";
 const BOUND: Duration = Duration::from_millis(300);
 /// A write that begins this long after a fault must not reach the failed node.
 const AFTER_FAULT: Duration = Duration::from_millis(51);
+/// The failure detector marks two dead nodes down within this time.
+const MARKED_DOWN_WITHIN: Duration = Duration::from_secs(4);
 
 /// The nodes that have coordinated a key's updates, once for each update.
 #[wire]
@@ -299,13 +302,13 @@ fn a_missed_quorum_names_the_members() {
 }
 
 #[test]
-fn a_transaction_fails_at_once_if_its_owners_have_long_been_down() {
+fn a_transaction_fails_at_once_if_its_owners_are_marked_down() {
     run(3, async |cluster| {
         let node = cluster.node(0).await;
         node.enable_transactions().await.unwrap();
         cluster.kill(1);
         cluster.kill(2);
-        cluster.control().sleep(Duration::from_secs(20)).await;
+        cluster.control().sleep(MARKED_DOWN_WITHIN).await;
 
         let mut transaction = node.transaction();
         transaction.set(&node.registers::<Flag>(), KEY, &Flag {});
@@ -314,7 +317,7 @@ fn a_transaction_fails_at_once_if_its_owners_have_long_been_down() {
 }
 
 #[test]
-fn a_write_to_a_register_fails_at_once_if_its_majority_has_long_been_lost() {
+fn a_write_to_a_register_fails_at_once_if_its_majority_is_marked_down() {
     let faults: [fn(&TestCluster); 2] = [
         |cluster| cluster.kill(1),
         |cluster| cluster.control().disk(1).set_sync_delay(Duration::from_secs(120)),
@@ -331,4 +334,46 @@ fn a_write_to_a_register_fails_at_once_if_its_majority_has_long_been_lost() {
             assert_eq!(prompt(cluster, flags.set(KEY, &Flag {})).await, Err(RegisterError::Unavailable));
         });
     }
+}
+
+#[test]
+fn a_change_names_the_voter_that_cannot_be_confirmed_while_another_is_down() {
+    run(3, async |cluster| {
+        cluster.kill(2);
+        cluster.restart(1);
+        cluster.control().sleep(Duration::from_secs(10)).await;
+        let node = cluster.node(0).await;
+
+        let began = cluster.control().now();
+        let wish = Wish::SetCapacity { node: node.node(), capacity: 200 };
+        let error = node.operator().stage(wish).await.unwrap_err().to_string();
+        assert!(
+            error.contains("down: node-2; restarted, and not confirmed by the others: node-1"),
+            "{error}"
+        );
+        let waited = cluster.control().now() - began;
+        assert!(waited <= Duration::from_secs(10), "{waited:?}");
+    });
+}
+
+#[test]
+fn requests_that_wait_for_a_majority_fail_once_it_is_marked_down() {
+    run(3, async |cluster| {
+        let node = cluster.node(0).await;
+        let flags = node.registers::<Flag>();
+        let keys: Vec<String> = (0..8).map(|index| index.to_string()).collect();
+        cluster.kill(1);
+        cluster.kill(2);
+
+        let began = cluster.control().now();
+        let outcomes = join_all(keys.iter().map(|key| flags.set(key.as_str(), &Flag {}))).await;
+        assert!(outcomes.iter().all(Result::is_err), "{outcomes:?}");
+        let waited = cluster.control().now() - began;
+        assert!(waited <= MARKED_DOWN_WITHIN, "{waited:?}");
+
+        let began = cluster.control().now();
+        node.operator().stage(Wish::SetCapacity { node: node.node(), capacity: 200 }).await.unwrap_err();
+        let waited = cluster.control().now() - began;
+        assert!(waited <= Duration::from_secs(1) + BOUND, "{waited:?}");
+    });
 }

@@ -24,6 +24,8 @@ const HINTS_GOSSIPED_WITHIN: Duration = Duration::from_secs(2);
 pub struct PeerStatus {
     /// The peer is not marked down.
     pub up: bool,
+    /// The failure detector has marked the peer down. Unlike one that is starting, it does not answer.
+    pub is_dead: bool,
     /// The peer is slow. It still receives writes, but is read last.
     pub demoted: bool,
     /// The peer is avoiding coordination.
@@ -62,6 +64,11 @@ pub enum Presence {
 }
 
 impl PeerStatus {
+    /// Whether a request should not wait for the peer. It waits for one that may be starting, until that has been down for `wait`.
+    pub fn is_gone(&self, wait: Duration, now: Instant) -> bool {
+        self.is_dead && self.heard.is_some() || self.down_since.is_some_and(|since| since + wait < now)
+    }
+
     /// Returns the peer's availability. A peer that has come back counts as down until it reports that it is serving.
     pub fn presence(&self) -> Presence {
         match (self.up, self.heard) {

@@ -296,7 +296,7 @@ impl Scan {
                         && (!Arc::ptr_eq(&self.topology(), &topology) || env.now() < passes_by)
                 }
                 None if std::mem::take(&mut tried.lacks_owners) => {
-                    !self.is_outage_old() && env.now() < passes_by
+                    !self.is_outage_lasting() && env.now() < passes_by
                 }
                 None => may_pass(&failure) && env.now() < passes_by,
             };
@@ -311,10 +311,11 @@ impl Scan {
         }
     }
 
-    /// Whether members are down, and each for longer than a scan would wait for it.
-    fn is_outage_old(&self) -> bool {
-        let latest = self.shared.peers().values().filter_map(|peer| peer.down_since).max();
-        latest.is_some_and(|since| since + PASSING_MAX < self.shared.env.now())
+    /// Whether members are down, and none of them is worth waiting for.
+    fn is_outage_lasting(&self) -> bool {
+        let peers = self.shared.peers();
+        let mut down = peers.values().filter(|peer| peer.down_since.is_some()).peekable();
+        down.peek().is_some() && down.all(|peer| peer.is_gone(PASSING_MAX, self.shared.env.now()))
     }
 
     /// Waits for a newer topology, and returns whether it has arrived.

@@ -1,6 +1,6 @@
 //! Brings a node's cluster state up to date, before the node gives an answer that a stale state would falsify.
 
-use super::driver::{CHANGE_MAX, HOPELESS_AFTER, given_up};
+use super::driver::{CHANGE_MAX, given_up};
 use crate::node::{ChangeError, Cluster, Node};
 use rondel_proto::boxed;
 use std::{
@@ -57,9 +57,9 @@ impl Node {
         let began = env.now();
         while !Cluster(self.clone()).catch_up().await {
             let waited = env.now() - began;
-            let lost = self.voters_lost(&self.consensus.driver.state());
-            if waited >= CHANGE_MAX || waited >= HOPELESS_AFTER && !lost.is_empty() {
-                return Err(given_up(&lost, true));
+            let shortage = self.lasting_voter_shortage(waited).await;
+            if waited >= CHANGE_MAX || shortage.is_some() {
+                return Err(given_up(shortage, true));
             }
             env.sleep(RETRY_PAUSE).await;
         }

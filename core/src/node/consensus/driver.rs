@@ -3,6 +3,7 @@
 
 use super::{
     forks::FORKED,
+    shortage::VoterShortage,
     voting::{UnanimousAccept, UnanimousPrepare},
 };
 use crate::{
@@ -30,11 +31,9 @@ use std::{
 use tokio::sync::{Mutex as AsyncMutex, MutexGuard, oneshot};
 
 /// The timeout after which an attempt is retried.
-const ATTEMPT_MAX: Duration = Duration::from_secs(1);
+pub(super) const ATTEMPT_MAX: Duration = Duration::from_secs(1);
 /// How long a proposer tries to commit a change before it gives up.
 pub(super) const CHANGE_MAX: Duration = Duration::from_secs(20);
-/// How long a proposer tries while a majority of the voters is down.
-pub(super) const HOPELESS_AFTER: Duration = Duration::from_secs(3);
 
 pub(crate) struct ConsensusDriver {
     driver: AsyncMutex<Driver>,
@@ -190,18 +189,21 @@ impl ConsensusDriver {
         let began = env.now();
         loop {
             let jitter = self.rng.lock().between(ATTEMPT_MAX, ATTEMPT_MAX * 2);
-            match env.timeout(jitter, &mut decided).await {
+            let timeout = if node.is_majority_gone(&self.state()) { ATTEMPT_MAX } else { jitter };
+            match env.timeout(timeout, &mut decided).await {
                 Ok(Ok(outcome)) => return outcome,
-                Ok(Err(_)) => return Err(given_up(&[], false)),
+                Ok(Err(_)) => return Err(given_up(None, false)),
                 Err(_) => {}
             }
+            let waited = env.now() - began;
+            let shortage = node.lasting_voter_shortage(waited).await;
+
             let mut driver = self.step(node).await;
             // The change may have been committed while this task waited for the lock.
             if let Ok(outcome) = decided.try_recv() {
                 return outcome;
             }
-            let (waited, lost) = (env.now() - began, node.voters_lost(driver.replica.state()));
-            let is_hopeless = waited >= patience || waited >= HOPELESS_AFTER && !lost.is_empty();
+            let is_hopeless = waited >= patience || shortage.is_some();
             let (effects, is_certain) = match is_hopeless {
                 true => driver.replica.give_up(id),
                 false => (driver.replica.retry(), false),
@@ -209,7 +211,7 @@ impl ConsensusDriver {
             let carried = self.carry_out(node, &mut driver, effects).await;
             carried.map_err(|error| ChangeError::Undecided(error.to_string()))?;
             if is_hopeless {
-                return Err(given_up(&lost, is_certain));
+                return Err(given_up(shortage, is_certain));
             }
         }
     }
@@ -387,14 +389,10 @@ async fn ask(node: &Node, to: NodeId, request: &Request, is_unanimous: bool) -> 
     }
 }
 
-/// Returns the error for an abandoned change. `lost` names the voters that are down, if they prevent a majority.
-pub(super) fn given_up(lost: &[String], is_certain: bool) -> ChangeError {
-    let why = match lost {
-        [] => "too few voters have answered".to_owned(),
-        lost => {
-            format!("most of the voters are down ({})", lost.join(", "))
-        }
-    };
+/// Returns the error for an abandoned change.
+pub(super) fn given_up(shortage: Option<VoterShortage>, is_certain: bool) -> ChangeError {
+    let why =
+        shortage.map_or_else(|| "too few voters have answered".to_owned(), |shortage| shortage.to_string());
     ChangeError::Undecided(match is_certain {
         true => format!("{why}{NOTHING_CHANGED}"),
         false => format!("{why}: the change may still take place when they are back"),

@@ -7,6 +7,7 @@ pub(super) mod forks;
 pub(super) mod proposing;
 pub(super) mod recovering;
 pub(super) mod safeguards;
+mod shortage;
 pub(super) mod spreading;
 pub(super) mod voting;
 

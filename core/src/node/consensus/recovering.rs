@@ -5,7 +5,7 @@
 
 use super::forks::FORKED;
 use crate::{
-    consensus::{ChangeId, DecidedState, Member, Recovery},
+    consensus::{ChangeId, DecidedState, Recovery},
     node::{ChangeError, Node, Operator},
     reply::Outcome,
     ring::Occupant,
@@ -130,15 +130,7 @@ impl Node {
         if !self.voters_lost(state).is_empty() {
             return Ok(());
         }
-        let up = self.members_up(state);
-        let is_here = |node: NodeId| node == self.shared.me || up.contains(&node);
-        let voters =
-            state.topology.members.iter().filter(|it| state.is_voter(it.occupant()) && is_here(it.node));
-        let voters: Vec<Member> = voters.cloned().collect();
-        let survey = self.survey(state, &voters).await;
-        let votes =
-            |voter: &&Member| survey.answers.get(&voter.node).is_none_or(|answer| !answer.is_unconfirmed);
-        if voters.len() < state.voters.len() && !state.is_majority(voters.iter().filter(votes).count()) {
+        if self.find_abstentions(state).await.is_some() {
             return Ok(());
         }
         Err("most of the voters are up: there is nothing to recover. Dead nodes are removed with \

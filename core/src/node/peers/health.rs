@@ -458,6 +458,7 @@ impl Machines {
             }
             peer.down_since = if up { None } else { peer.down_since.or(Some(now)) };
             peer.up = up;
+            peer.is_dead = !alive;
             peer.demoted = liveness.is_slow(*node) || liveness.status(*node) == Some(Status::Suspect);
         }
         let owed: BTreeSet<NodeId> = peers.values().flat_map(PeerStatus::hinted_nodes).collect();

@@ -30,11 +30,11 @@ impl Coordinator {
         }
     }
 
-    /// Whether a key has lacked a majority for so long that another attempt is futile.
+    /// Whether a key has lost its majority, so that another attempt is futile.
     pub(super) fn has_lost_key(&self) -> bool {
         let Some(topology) = self.shared.topology() else { return false };
         let mut keys = self.participants.iter();
-        keys.any(|key| register::has_long_lacked_majority(&self.shared, &topology, &key.target))
+        keys.any(|key| register::has_lost_majority(&self.shared, &topology, &key.target))
     }
 
     /// Converts the error of the last attempt for the caller.

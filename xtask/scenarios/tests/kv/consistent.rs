@@ -134,6 +134,22 @@ fn preconditions_replace_the_context() {
 }
 
 #[test]
+fn listings_and_queries_fail_at_once_if_their_majority_is_marked_down() {
+    with_consistent_type(6, async |nodes, [a, _, _]| {
+        a.put(&bucket(), Some(b"ada"), Content::text("x"), PutOptions::default()).await.unwrap();
+        nodes.kill(1);
+        nodes.kill(2);
+        nodes.control().sleep(Duration::from_secs(4)).await;
+
+        let began = nodes.control().elapsed();
+        all(a.list_keys(&bucket(), ListOptions::default())).await.unwrap_err();
+        a.keys_from(&bucket(), b"", QueryOptions::default()).await.unwrap_err();
+        let took = nodes.control().elapsed() - began;
+        assert!(took <= Duration::from_millis(300), "{took:?} of simulated time");
+    });
+}
+
+#[test]
 fn keys_are_listed_and_indexed() {
     with_consistent_type(6, async |_, [a, b, _]| {
         for (key, age) in [("ada", "36"), ("bob", "7"), ("cy", "40")] {

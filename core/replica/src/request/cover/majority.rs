@@ -3,7 +3,7 @@
 //! Stable slots are preferred. A moving slot answers through the side that is read. It counts only after its other side
 //! has confirmed the partition version, because that side may have become the sole owner through a forced removal.
 
-use super::{Cover, PATIENCE, Unfit};
+use super::{Cover, PASSING_MAX, PATIENCE, Unfit};
 use crate::{
     caspaxos::Quorums,
     dispatch::{Reach, Shared},
@@ -26,6 +26,8 @@ pub(in crate::request) struct MajorityCovers<'a> {
     confirmed: BTreeSet<NodeId>,
     /// The members that leave a probe unanswered.
     silent: Vec<NodeId>,
+    /// The members that are not worth waiting for.
+    gone: Vec<NodeId>,
     unfit: &'a Unfit,
     topology: &'a Topology,
     n: u8,
@@ -43,7 +45,9 @@ impl<'a> MajorityCovers<'a> {
         let reach = shared.reach(shared.master.services[service].code);
         let now = shared.env.now();
         let silent = topology.members.keys().copied().filter(|node| shared.is_silent(*node, now)).collect();
-        let mut covers = Self { reach, confirmed: BTreeSet::new(), silent, unfit, topology, n };
+        let peers = shared.peers();
+        let gone = peers.keys().copied().filter(|node| peers[node].is_gone(PASSING_MAX, now)).collect();
+        let mut covers = Self { reach, confirmed: BTreeSet::new(), silent, gone, unfit, topology, n };
 
         let mut to_confirm = BTreeMap::<NodeId, Vec<Partition>>::new();
         for &partition in partitions.iter().filter(|partition| !covers.has_stable_majority(**partition)) {
@@ -66,7 +70,7 @@ impl<'a> MajorityCovers<'a> {
     /// Returns the owners that answer for a partition: at least a majority.
     ///
     /// # Errors
-    /// `NotReady` if no majority can answer.
+    /// `NotServing` if the majority is gone, and `NotReady` if it can't answer yet.
     pub(in crate::request) fn of(&self, partition: Partition) -> Result<Cover, Failure> {
         let slots = self.topology.slots(partition);
         let quorums = Quorums::new(slots, self.n);
@@ -82,7 +86,9 @@ impl<'a> MajorityCovers<'a> {
         } else if quorums.can_promise(|node| is_fit(node) && is_confirmed(node)) {
             quorums.promisers()
         } else {
-            return Err(Failure::because(FailureCode::NotReady, "no majority of its replicas can answer"));
+            let may_return = quorums.can_promise(|node| !self.gone.contains(&node));
+            let code = if may_return { FailureCode::NotReady } else { FailureCode::NotServing };
+            return Err(Failure::because(code, "no majority of its replicas can answer"));
         };
 
         let is_prompt = |node| is_fit(node) && !self.silent.contains(&node);

@@ -24,7 +24,7 @@ pub use intents::{IntentResolver, Resolving};
 pub(crate) use large_prepares::LargePrepares;
 pub(crate) use lock_queue::LockQueues;
 pub use own_rounds::OwnRounds;
-pub use routing::{check_owners_have_type, coordinators, has_long_lacked_majority};
+pub use routing::{check_owners_have_type, coordinators, has_lost_majority};
 pub(crate) use whole_accepts::WholeAccepts;
 
 use super::{RequestError, RequestOrigin, allowance::ReadAllowance, meter, read::RawFound};

@@ -143,9 +143,7 @@ impl Routed for RoutedOperation<'_> {
 
         match self.refusal.take() {
             Some(refusal) => Err(refusal),
-            None if has_long_lacked_majority(self.shared, &topology, self.target) => {
-                Err(RegisterError::Unavailable)
-            }
+            None if has_lost_majority(self.shared, &topology, self.target) => Err(RegisterError::Unavailable),
             None => Ok(()),
         }
     }
@@ -170,13 +168,13 @@ fn needs_hung_disk(shared: &Shared, topology: &Topology, target: &Target) -> boo
     !quorums.can_accept(can_store) && quorums.can_accept(|node| reach.up(node))
 }
 
-/// Whether half of a register's owners have been down for longer than a request would wait for them.
-pub fn has_long_lacked_majority(shared: &Shared, topology: &Topology, target: &Target) -> bool {
+/// Whether half of a register's owners are [gone](PeerStatus::is_gone).
+pub fn has_lost_majority(shared: &Shared, topology: &Topology, target: &Target) -> bool {
     let now = shared.env.now();
     let peers = shared.peers();
-    let is_long_down = |peer: &PeerStatus| peer.down_since.is_some_and(|since| since + MAJORITY_WAIT < now);
+    let is_gone = |peer: &PeerStatus| peer.is_gone(MAJORITY_WAIT, now);
 
-    !target.quorums(topology).can_accept(|node| !peers.get(&node).is_some_and(is_long_down))
+    !target.quorums(topology).can_accept(|node| !peers.get(&node).is_some_and(is_gone))
 }
 
 /// Fails if the register has no majority because some owners run a program without its type.
