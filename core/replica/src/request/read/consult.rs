@@ -85,8 +85,7 @@ impl Reading {
             match if is_silent { ConsultStatus::Failed } else { self.hear(keeper) } {
                 // A member that has only just appeared may have been cut off with a write that the owner can't know of.
                 ConsultStatus::Failed if is_silent && at >= named => {
-                    let is_new = |peer: &PeerStatus| peer.is_newly_up(self.shared.env.now());
-                    if trust == Trust::Full && self.shared.peers().get(&keeper).is_some_and(is_new) {
+                    if trust == Trust::Full && self.may_hide_writes(keeper) {
                         trust = Trust::Uncompared;
                     }
                 }
@@ -117,6 +116,17 @@ impl Reading {
             trust = if is_alone && !is_unsure { Trust::LackingAlone } else { Trust::Lacking };
         }
         trust
+    }
+
+    /// Whether a member may have been cut off lately. A first contact says nothing if this node is an owner, and has since
+    /// asked that member for its hints: a write that it took alone has a hint for each owner.
+    fn may_hide_writes(&self, member: NodeId) -> bool {
+        let now = self.shared.env.now();
+        let own = self.asked.iter().find(|asked| asked.node == self.shared.me && asked.is_owners_response());
+        let has_asked = own.is_some_and(|own| !own.lack.is_unsure);
+
+        let is_new = |peer: &PeerStatus| peer.is_just_back(now) || !has_asked && peer.is_newly_up(now);
+        self.shared.peers().get(&member).is_some_and(is_new)
     }
 
     /// Returns the members, apart from `known`, that are up and may hold hints for `owner`. An owner does not name a

@@ -106,7 +106,7 @@ impl Reading {
 
 impl ReplicaRequest {
     /// Whether an owner has responded on behalf of the quorum, and its item, if any, has been merged.
-    fn is_owners_response(&self) -> bool {
+    pub(super) fn is_owners_response(&self) -> bool {
         let is_complete = match self.state {
             ReplicaState::Absent => true,
             ReplicaState::Holds(_) => self.counted,
