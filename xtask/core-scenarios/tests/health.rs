@@ -127,6 +127,21 @@ fn a_node_whose_disk_hangs_steps_aside_and_returns() {
 }
 
 #[test]
+fn no_node_may_stop_from_the_instant_at_which_the_disk_of_another_hangs() {
+    run(3, async |cluster, node| {
+        let sick = cluster.node(2).await;
+        node.operator().may_stop(node.node()).await.unwrap();
+        cluster.control().disk(2).set_sync_delay(Duration::from_secs(60));
+
+        for asked in [&node, &sick] {
+            let refusal = asked.operator().may_stop(node.node()).await.unwrap_err();
+            assert_says(&refusal, "the disk of node-2 hangs");
+        }
+        node.operator().may_stop(sick.node()).await.unwrap();
+    });
+}
+
+#[test]
 fn the_last_node_with_a_working_disk_stores_the_writes_of_all() {
     run(3, async |cluster, node| {
         let sick = cluster.node(1).await;

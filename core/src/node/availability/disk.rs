@@ -13,11 +13,14 @@ use std::{
     },
     time::Duration,
 };
+use tokio::sync::{Mutex, oneshot};
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// A disk hangs after this many samples without progress. The monitor counts samples, so a pause of the process is no hang.
 const HUNG_AFTER_SAMPLES: u32 = 10;
 const PROBE_EVERY: Duration = Duration::from_secs(5);
+/// A disk that takes longer for a test sync can't stand in for a stopped member.
+pub(super) const TEST_SYNC_MAX: Duration = Duration::from_secs(3);
 
 pub(crate) struct DiskMonitor {
     reserve_bytes: u64,
@@ -26,6 +29,8 @@ pub(crate) struct DiskMonitor {
     /// The writes of state files. On an idle node, only they reveal a hung sync.
     pub(in crate::node) writes: OperationCounter,
     probes: OperationCounter,
+    /// Held during a test sync, so that repeated tests of a hung disk block only one thread.
+    test_sync: Arc<Mutex<()>>,
 }
 
 #[derive(Default)]
@@ -51,6 +56,7 @@ impl DiskMonitor {
             layouts: Arc::new(layouts),
             writes: OperationCounter::default(),
             probes: OperationCounter::default(),
+            test_sync: Arc::default(),
         }
     }
 }
@@ -100,6 +106,36 @@ impl Node {
         let free_bytes =
             self.shared.env.block(move || data.disk().free_bytes(data.path()).unwrap_or(0)).await;
         free_bytes.unwrap_or(0).saturating_sub(self.disk.reserve_bytes)
+    }
+
+    /// Syncs the data directory and the store's log, and returns whether that has ended in time. The monitor needs ten
+    /// seconds to notice a hang.
+    pub(in crate::node) async fn syncs_promptly(self: &Arc<Self>) -> bool {
+        let env = &self.shared.env;
+        let test = async {
+            let turn = self.disk.test_sync.clone().lock_owned().await;
+            let (sender, synced) = oneshot::channel();
+            let node = self.clone();
+            // The sync outlasts a caller that gives up, so that the monitor sees it hang.
+            env.spawn("test-sync", async move {
+                node.disk.writes.watch(node.sync_directory_and_log()).await;
+                drop(turn);
+                let _ = sender.send(());
+            });
+            synced.await
+        };
+        env.timeout(TEST_SYNC_MAX, test).await.is_ok()
+    }
+
+    /// Errors are of no interest here, since a member reports a failed or full store in its condition.
+    async fn sync_directory_and_log(&self) {
+        let data = self.data.clone();
+        let _ = self.shared.env.block(move || data.disk().sync_dir(data.path())).await;
+
+        let store = &self.shared.durable;
+        let applied = store.apply(Vec::new()).unwrap_or_default();
+        let mut progress = store.progress();
+        let _ = progress.wait_for(|progress| progress.durable >= applied || progress.failed.is_some()).await;
     }
 
     pub(in crate::node) async fn run_disk_monitor(self: Arc<Self>) {

@@ -1,6 +1,9 @@
 //! Asks all members for their condition. Gossip lags by seconds, which is too old for a decision.
 
-use super::replicas::{MemberFaults, ReplicaFault};
+use super::{
+    disk::TEST_SYNC_MAX,
+    replicas::{MemberFaults, ReplicaFault},
+};
 use crate::{
     consensus::DecidedState,
     dispatch::StoreCondition,
@@ -31,6 +34,10 @@ pub(crate) struct AskSpace {}
 
 #[message(id = 152, reply = Surroundings, crate = rondel_proto, released = none)]
 pub(crate) struct AskSurroundings {}
+
+/// Asks a member to sync its disk. The reply says whether that has ended in time.
+#[message(id = 153, reply = bool, crate = rondel_proto, released = none)]
+pub(crate) struct TestSync {}
 
 /// What a member knows of its peers, beyond its [`MemberCondition`].
 #[wire(crate = rondel_proto, released = none)]
@@ -99,7 +106,7 @@ impl Operator<'_> {
     /// [`UnsafeStopError`] names the members and the causes.
     #[boxed]
     pub async fn may_stop(self, node: NodeId) -> Result<(), UnsafeStopError> {
-        let is_current = self.cluster().catch_up().await;
+        let (is_current, hung) = join(self.cluster().catch_up(), self.0.find_hung_disks(node)).await;
         let state = self.0.consensus.driver.state();
         if !state.is_formed() {
             return Err(UnsafeStopError::NotYet(vec!["the cluster has not formed yet".to_owned()]));
@@ -113,6 +120,9 @@ impl Operator<'_> {
         for (member, description) in &mut cluster.members {
             description.uncompared =
                 reports.as_ref().map_or(Arcs::NONE, |reports| reports.uncompared(*member));
+            if hung.contains(member) && description.fault != Some(ReplicaFault::Down) {
+                description.fault = Some(ReplicaFault::DiskHung);
+            }
         }
         cluster.may_stop(node, is_current)
     }
@@ -149,6 +159,24 @@ impl Node {
             relayed: paths.into_iter().map(|path| path.node).collect(),
             sole_replicas: self.known_sole_replicas(),
         }
+    }
+
+    /// Returns the members, other than `except`, whose disks do not sync now. It omits those that do not answer, and those of an
+    /// earlier release.
+    async fn find_hung_disks(self: &Arc<Self>, except: NodeId) -> Vec<NodeId> {
+        let state = self.consensus.driver.state();
+        let members = self.members_up(&state).into_iter().chain([self.shared.me]);
+        let tests = members.filter(|member| *member != except).map(async |member| {
+            let is_hung = match member == self.shared.me {
+                true => !self.syncs_promptly().await,
+                false => {
+                    self.ask_within(member, &TestSync {}, TEST_SYNC_MAX + TEST_SYNC_MAX / 3).await
+                        == Ok(false)
+                }
+            };
+            is_hung.then_some(member)
+        });
+        join_all(tests).await.into_iter().flatten().collect()
     }
 
     /// Asks the members for their sizes. This waits for their disks, so it precedes a description, which must be fresh.

@@ -24,7 +24,7 @@ use crate::{
         gossip::{Delta, Digest, PartialDigest, Summary},
     },
     node::{
-        availability::survey::{AskCondition, AskSpace, AskSurroundings},
+        availability::survey::{AskCondition, AskSpace, AskSurroundings, TestSync},
         consensus::{
             forks::AskState,
             proposing::Propose,
@@ -147,6 +147,9 @@ fn reports(table: &mut ControlTable) {
         "space-serve",
         |node, _, _| async move { Ok(node.spare_bytes().await.encode()) },
     );
+    table.spawned::<TestSync, _>("test-sync-serve", |node, _, _| async move {
+        Ok(node.syncs_promptly().await.encode())
+    });
     table.inline::<AskRepair>(|node, _, body| Ok(node.repair_report(&owned::<AskRepair>(body)?).encode()));
     table.inline::<CompareRoots>(|node, _, body| owned::<CompareRoots>(body)?.serve(&node.shared));
     table.inline::<AskReaped>(|node, _, _| Ok(node.reaped().encode()));
