@@ -11,6 +11,8 @@ const HOLD: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A request that is cancelled sooner says nothing about its server.
 const CANCELLED_AFTER_MIN: Duration = Duration::from_millis(50);
+/// A server is probed once it has left a request unanswered for this long, and avoided if the probe takes as long.
+const CHECK_AFTER: Duration = Duration::from_millis(200);
 
 /// Requests go to the servers with the lowest rank.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +40,8 @@ pub(crate) struct Health {
     state: Rank,
     is_available: bool,
     answered_at: Option<Instant>,
+    /// When the first request was sent that neither an answer nor a probe's result has followed.
+    waiting_since: Option<Instant>,
     failed_at: Option<Instant>,
     held_until: Option<Instant>,
     probe_at: Option<Instant>,
@@ -53,6 +57,7 @@ impl Health {
             state: Rank::Up,
             is_available: true,
             answered_at: None,
+            waiting_since: None,
             failed_at: None,
             held_until: None,
             probe_at: None,
@@ -67,8 +72,22 @@ impl Health {
         (self.rank(), self.failed_at.filter(|_| self.state == Rank::Down))
     }
 
+    /// Whether the server is avoided, or may soon be.
+    pub(crate) fn is_doubtful(&self, now: Instant) -> bool {
+        self.rank() != Rank::Up || self.is_silent(now)
+    }
+
+    fn is_silent(&self, now: Instant) -> bool {
+        self.waiting_since.is_some_and(|since| since + CHECK_AFTER <= now)
+    }
+
+    pub(crate) fn record_request(&mut self, now: Instant) {
+        self.waiting_since.get_or_insert(now);
+    }
+
     pub(crate) fn record_answer(&mut self, now: Instant) {
         self.answered_at = Some(now);
+        self.waiting_since = None;
         if self.state == Rank::Down {
             self.state = Rank::Suspect;
         }
@@ -96,6 +115,14 @@ impl Health {
         }
     }
 
+    /// Notes that a probe is still running. Further requests must not pile up at a frozen server until it times out.
+    pub(crate) fn record_pending_probe(&mut self, now: Instant, probed_at: Instant) {
+        let is_silent = self.waiting_since.is_some_and(|since| since.max(probed_at) + CHECK_AFTER <= now);
+        if is_silent && self.state == Rank::Up {
+            self.change(Rank::Suspect, now, "it leaves a request and a probe unanswered");
+        }
+    }
+
     pub(crate) fn record_listing(&mut self, is_available: bool) {
         let previous = self.rank();
         self.is_available = is_available;
@@ -109,12 +136,13 @@ impl Health {
             ProbeResult::Passed if Some(now) < self.held_until => (Rank::Suspect, ""),
             ProbeResult::Passed => (Rank::Up, ""),
         };
+        self.waiting_since = None;
         self.change(state, now, reason);
     }
 
     /// Returns whether a probe is due. If so, the caller must start it.
     pub(crate) fn take_probe(&mut self, now: Instant) -> bool {
-        let is_due = self.state != Rank::Up && Some(now) >= self.probe_at;
+        let is_due = (self.state != Rank::Up || self.is_silent(now)) && Some(now) >= self.probe_at;
         if is_due {
             self.probe_at = Some(now + PROBE_INTERVAL);
         }
@@ -145,6 +173,27 @@ impl Health {
 mod tests {
     use super::*;
     use serde_json::Value;
+
+    #[test]
+    fn a_server_is_avoided_if_it_leaves_a_request_and_a_probe_unanswered() {
+        let sent_at = crate::runtime::now();
+        let probed_at = sent_at + CHECK_AFTER;
+        for (is_answered, expected) in [(false, Rank::Suspect), (true, Rank::Up)] {
+            let mut health = Health::new("server");
+            health.record_request(sent_at);
+            assert!(!health.take_probe(sent_at + CHECK_AFTER / 2));
+            assert!(health.take_probe(probed_at));
+
+            health.record_pending_probe(probed_at + CHECK_AFTER / 2, probed_at);
+            assert_eq!(health.rank(), Rank::Up);
+
+            if is_answered {
+                health.record_answer(probed_at + CHECK_AFTER / 2);
+            }
+            health.record_pending_probe(probed_at + CHECK_AFTER, probed_at);
+            assert_eq!(health.rank(), expected);
+        }
+    }
 
     #[test]
     fn the_shared_cases_hold() {

@@ -30,8 +30,8 @@ pub(crate) struct Monitor {
 
 #[derive(Debug)]
 struct Probes {
-    /// When the server is probed even if it is up.
-    watch_at: Instant,
+    /// When the last probe began.
+    started_at: Instant,
     task: Option<JoinHandle<()>>,
     /// Kept between probes, since a login is costly.
     connection: Option<Connection>,
@@ -49,11 +49,7 @@ impl Monitor {
             address: address.to_owned(),
             dialer: dialer.clone(),
             health: Mutex::new(Health::new(address)),
-            probes: Mutex::new(Probes {
-                watch_at: runtime::now() + WATCH_INTERVAL,
-                task: None,
-                connection: None,
-            }),
+            probes: Mutex::new(Probes { started_at: runtime::now(), task: None, connection: None }),
         })
     }
 
@@ -66,8 +62,10 @@ impl Monitor {
         let mut probes = self.probes.lock();
         let mut health = self.health();
         let is_idle = probes.task.as_ref().is_none_or(JoinHandle::is_finished);
-        if is_idle && (health.take_probe(now) || now >= probes.watch_at) {
-            probes.watch_at = now + WATCH_INTERVAL;
+        if !is_idle {
+            health.record_pending_probe(now, probes.started_at);
+        } else if health.take_probe(now) || now >= probes.started_at + WATCH_INTERVAL {
+            probes.started_at = now;
             probes.task = Some(runtime::spawn(self.clone().probe()));
         }
         health.preference()
@@ -79,6 +77,7 @@ impl Monitor {
         request: impl Future<Output = Result<T, ConnectionError>>,
     ) -> Result<T, ConnectionError> {
         let pending = PendingRequest { monitor: self, sent_at: runtime::now() };
+        self.health().record_request(pending.sent_at);
         let result = request.await;
         std::mem::forget(pending);
 

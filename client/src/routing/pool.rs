@@ -118,10 +118,10 @@ impl Pool {
     /// Returns the number of requests in flight. For a member that is avoided it returns `None`. So it does without a
     /// connection, and starts to open one.
     pub(super) fn load(self: &Arc<Self>) -> Option<usize> {
-        // The ring tells when a member is cut off, so only those that are avoided need probes.
-        let rank = self.monitor.health().rank();
-        if rank != Rank::Up {
-            self.monitor.poll(runtime::now());
+        // The ring tells when a member is cut off, so only those that are avoided or silent need probes.
+        let now = runtime::now();
+        let is_doubtful = self.monitor.health().is_doubtful(now);
+        if is_doubtful && self.monitor.poll(now).0 != Rank::Up {
             return None;
         }
 
