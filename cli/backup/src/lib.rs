@@ -20,6 +20,7 @@ mod restore;
 mod rewind;
 mod runtime;
 mod selection;
+mod sorting;
 mod table_import;
 mod verify;
 

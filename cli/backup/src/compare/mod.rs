@@ -1,15 +1,15 @@
 //! Looks into backups without a cluster: what one holds for a key, and how two differ.
 
+mod changes;
 mod state;
 
 pub(crate) use state::{BackupState, s3_object, s3_row};
 
 use crate::{
     Moment, RestoreError, Selection, choose,
-    directory::{Directory, DirectoryError, Packs, identity},
+    directory::{Directory, DirectoryError, Packs},
 };
 use rondel_server::backup::{Row, RowContent};
-use rustc_hash::FxHashMap;
 use std::io::{self, Write};
 
 /// How a key differs between an earlier and a later backup.
@@ -41,7 +41,7 @@ pub struct DiffReport {
 }
 
 /// Compares the selected keys of two backups by their content, and calls `on_key` with the bucket type, bucket and key of
-/// each that differs. Without `to`, the later backup is the newest. It needs about 50 bytes of memory for each key.
+/// each that differs. Without `to`, the later backup is the newest. Large backups take 50 bytes of temporary files for each row.
 ///
 /// # Errors
 /// [`RestoreError`], also if neither backup has the selected bucket or type.
@@ -77,47 +77,19 @@ pub(crate) fn compare(
     later: &BackupState<'_>,
     mut on_key: impl FnMut(&Row, KeyChange, usize),
 ) -> Result<u64, DirectoryError> {
-    // One time for both, so that a value does not differ merely by having expired.
-    let now_ms = earlier.chain[0].began_ms.max(later.chain[0].began_ms);
-    let mut old = FxHashMap::default();
-    earlier.visit(|row| {
-        old.extend(row.content(now_ms).map(|content| (identity(&row), (content.mark(), row.item.len()))));
-        Ok::<_, DirectoryError>(())
-    })?;
-
     let mut unreported: Vec<_> =
         earlier.skipped().chain(later.skipped()).map(|skipped| skipped.names()).collect();
     unreported.sort_unstable();
     unreported.dedup();
-    let mut report = |row: &Row, change: KeyChange, bytes: usize| {
+    let report = |row: &Row, change: KeyChange, bytes: usize| {
         let is_readable = !earlier.may_lack(row, change == KeyChange::Added)
             && !later.may_lack(row, change == KeyChange::Removed);
         unreported.retain(|names| row.names() != Some(names.each_ref().map(|name| &name[..])));
         on_key(row, if is_readable { change } else { KeyChange::Unreadable }, bytes);
     };
 
-    let mut unchanged = 0;
-    later.visit(|row| {
-        let (before, bytes) = old.remove(&identity(&row)).unzip();
-        let bytes = bytes.unwrap_or(0) + row.item.len();
-        match (before, row.content(now_ms).as_ref().map(RowContent::mark)) {
-            (None, None) => {}
-            (before, after) if before == after => unchanged += 1,
-            (None, Some(_)) => report(&row, KeyChange::Added, bytes),
-            (Some(_), Some(_)) => report(&row, KeyChange::Changed, bytes),
-            (Some(_), None) => report(&row, KeyChange::Removed, bytes),
-        }
-        Ok::<_, DirectoryError>(())
-    })?;
+    let unchanged = changes::visit_changes(earlier, later, report)?;
 
-    if !old.is_empty() {
-        earlier.visit(|row| {
-            if let Some((_, bytes)) = old.get(&identity(&row)) {
-                report(&Row { item: <_>::default(), ..row }, KeyChange::Removed, *bytes);
-            }
-            Ok::<_, DirectoryError>(())
-        })?;
-    }
     for [kind, bucket, key] in unreported {
         on_key(&Row::named([&kind, &bucket, &key]), KeyChange::Unreadable, 0);
     }

@@ -4,9 +4,9 @@ use crate::{
     RestoreOptions, Selection,
     directory::{ChainRows, Directory, DirectoryError, Entry, Extent, Manifest, SettingsFile},
     restore::s3::{S3_TYPE, selected},
+    sorting::{PositionSet, Sorter, split, split_hash},
 };
 use rondel_server::backup::{Row, Skipped, s3::VersionRecord};
-use rustc_hash::FxHashMap;
 
 /// One backup, and the keys of it that are selected.
 pub(crate) struct BackupState<'a> {
@@ -55,31 +55,47 @@ impl<'a> BackupState<'a> {
         &self,
         visit: &mut impl FnMut(Row) -> Result<(), E>,
     ) -> Result<bool, E> {
-        let mut has_bucket = false;
-        let mut current = FxHashMap::default();
         // The versions of a key need not be adjacent, so the first pass finds the current one.
-        for is_second_pass in [false, true] {
-            let mut bucket = String::new();
-            for entry in selected(self.directory, &self.options, &self.chain) {
-                let (record, data) = match entry? {
-                    Entry::Bucket(record) => {
-                        bucket = record.name;
-                        has_bucket = true;
-                        continue;
-                    }
-                    Entry::Version { record, .. } if record.is_set_aside() => continue,
-                    Entry::Version { record, data } => (record, data),
-                };
+        let mut sorter = Sorter::default();
+        let has_bucket = self.visit_s3_versions(|position, bucket, record, _| {
+            let [key_high, key_low] =
+                split_hash(Row::mark_of(&[bucket.as_bytes(), b"/", record.key.as_bytes()].concat()));
+            let [serial_high, serial_low] = split(record.serial.into());
+            sorter.push([key_high, key_low, serial_high, serial_low, position])
+        })?;
 
-                let key = Row::mark_of(&[bucket.as_bytes(), b"/", record.key.as_bytes()].concat());
-                let newest = current.entry(key).or_insert(record.serial);
-                *newest = record.serial.max(*newest);
-                if is_second_pass && *newest == record.serial && !record.is_delete_marker() {
-                    visit(s3_row(&bucket, &record, data)?)?;
+        let mut current = PositionSet::default();
+        let mut versions = sorter.into_sorted()?;
+        while let Some(version @ [.., position]) = versions.next().transpose()? {
+            if !versions.has_more_of(&version) {
+                current.insert(position);
+            }
+        }
+        drop(versions);
+
+        self.visit_s3_versions(|position, bucket, record, data| {
+            let is_object = current.contains(position) && !record.is_delete_marker();
+            if is_object { visit(s3_row(bucket, record, data)?) } else { Ok(()) }
+        })?;
+        Ok(has_bucket)
+    }
+
+    /// Calls `visit` with the position and bucket of each selected version. Returns whether any S3 bucket is selected.
+    fn visit_s3_versions<E: From<DirectoryError>>(
+        &self,
+        mut visit: impl FnMut(u64, &str, &VersionRecord, Extent) -> Result<(), E>,
+    ) -> Result<bool, E> {
+        let mut bucket = None;
+        for (position, entry) in (0..).zip(selected(self.directory, &self.options, &self.chain)) {
+            match entry? {
+                Entry::Bucket(record) => bucket = Some(record.name),
+                Entry::Version { record, .. } if record.is_set_aside() => {}
+                Entry::Version { record, data } => {
+                    visit(position, bucket.as_deref().unwrap_or_default(), &record, data)?
                 }
             }
         }
-        Ok(has_bucket)
+        Ok(bucket.is_some())
     }
 
     /// Whether the backup has the selected bucket or type, if only its properties. The key does not matter.

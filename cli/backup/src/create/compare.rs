@@ -1,11 +1,13 @@
 //! Finds the changes since a base by comparing all rows with it, where the cluster can't list them.
 
-use crate::directory::{ChainRows, Directory, DirectoryError, Manifest, identity};
+use crate::{
+    directory::{ChainRows, Directory, DirectoryError, Manifest, identity},
+    sorting::{PositionSet, RUN_BYTES, SortedTable, Sorter, split_hash},
+};
 use bytes::Bytes;
 use rondel_server::backup::Row;
-use rustc_hash::FxHashMap;
 
-/// The most rows of a chain that are compared. Each takes about 45 bytes of memory.
+/// The most rows of a chain that are compared. A larger table would miss the page cache for most rows, and a full backup is faster.
 const ROWS_MAX: u64 = 30_000_000;
 
 /// The hashes of the rows that a chain has in one part of a backup.
@@ -13,8 +15,9 @@ pub(super) struct BaseRows<'a> {
     directory: &'a Directory,
     chain: &'a [Manifest],
     is_of_ranges: bool,
-    /// By [`identity`]: the hash of the item, and the row's index.
-    rows: FxHashMap<[u8; 16], ([u8; 16], u32)>,
+    /// By [`identity`]: the hash of the item, and the row's position.
+    rows: SortedTable<5>,
+    count: u64,
 }
 
 impl<'a> BaseRows<'a> {
@@ -31,46 +34,51 @@ impl<'a> BaseRows<'a> {
             return Ok(None);
         }
 
-        let mut base = Self { directory, chain, is_of_ranges, rows: FxHashMap::default() };
-        for (row, index) in base.read().zip(0..) {
+        let mut sorter = Sorter::default();
+        let mut count = 0;
+        for row in read(directory, chain, is_of_ranges) {
             let row = row?;
-            base.rows.insert(identity(&row), (Row::mark_of(&row.item), index));
+            let [key_high, key_low] = split_hash(identity(&row));
+            let [item_high, item_low] = split_hash(Row::mark_of(&row.item));
+            sorter.push([key_high, key_low, item_high, item_low, count])?;
+            count += 1;
         }
-        Ok(Some(base))
+        Ok(Some(Self { directory, chain, is_of_ranges, rows: sorter.into_table(RUN_BYTES)?, count }))
     }
+}
 
-    fn read(&self) -> ChainRows<'a> {
-        let is_of_ranges = self.is_of_ranges;
-        ChainRows::new(self.directory, self.chain, move |row| row.is_in_ranges() == is_of_ranges)
-    }
+fn read<'a>(directory: &'a Directory, chain: &'a [Manifest], is_of_ranges: bool) -> ChainRows<'a> {
+    ChainRows::new(directory, chain, move |row| row.is_in_ranges() == is_of_ranges)
 }
 
 /// One attempt at a comparison.
 pub(super) struct Comparison<'a> {
     base: &'a BaseRows<'a>,
-    /// For each row of the base, whether the cluster has sent its key.
-    is_present: Vec<bool>,
+    /// The rows of the base whose keys the cluster has sent.
+    present: PositionSet,
 }
 
 impl<'a> Comparison<'a> {
     pub(super) fn new(base: &'a BaseRows<'a>) -> Self {
-        Self { base, is_present: vec![false; base.rows.len()] }
+        Self { base, present: PositionSet::default() }
     }
 
     /// Notes a row of the cluster, and returns whether the base lacks it.
-    pub(super) fn is_new(&mut self, row: &Row) -> bool {
-        let Some(&(mark, index)) = self.base.rows.get(&identity(row)) else { return true };
-        if let Some(is_present) = self.is_present.get_mut(index as usize) {
-            *is_present = true;
-        }
-        mark != Row::mark_of(&row.item)
+    pub(super) fn is_new(&mut self, row: &Row) -> Result<bool, DirectoryError> {
+        let records = self.base.rows.get(split_hash(identity(row)))?;
+        let Some(&[_, _, item_high, item_low, position]) = records.last() else { return Ok(true) };
+
+        self.present.insert(position);
+        Ok([item_high, item_low] != split_hash(Row::mark_of(&row.item)))
     }
 
     /// Returns an empty row for each key that only the base has.
     pub(super) fn deletions(self) -> impl Iterator<Item = Result<Row, DirectoryError>> + 'a {
-        let count = self.is_present.iter().rposition(|is_present| !is_present).map_or(0, |last| last + 1);
-        let rows = self.is_present.into_iter().take(count).zip(self.base.read());
-        rows.filter(|(is_present, row)| !is_present || row.is_err())
+        let Self { base, present } = self;
+        let end = (0..base.count).rfind(|position| !present.contains(*position)).map_or(0, |last| last + 1);
+
+        let rows = (0..end).zip(read(base.directory, base.chain, base.is_of_ranges));
+        rows.filter(move |(position, row)| !present.contains(*position) || row.is_err())
             .map(|(_, row)| Ok(Row { item: Bytes::new(), ..row? }))
     }
 }

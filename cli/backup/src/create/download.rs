@@ -11,9 +11,12 @@ use super::{
     CreateError, CreateEvent,
     base::Base,
     compare::BaseRows,
-    receive::{Downloaded, RowSink, RowSource},
+    receive::{Downloaded, RowSink, RowSource, S3_KEY_BYTES_MAX},
 };
-use crate::{Cluster, ClusterError, directory::Directory};
+use crate::{
+    Cluster, ClusterError,
+    directory::{Directory, catalog_chain},
+};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use hyper::StatusCode;
 use rondel_admin::api::backup::BackupPart;
@@ -23,6 +26,9 @@ use std::{collections::BTreeMap, time::Duration};
 /// The attempts without progress, over all nodes. With [`RETRY_DELAY`] they outlast a failover, which takes seconds.
 pub(super) const ATTEMPTS_MAX: usize = 10;
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(3);
+
+/// The most rows in the S3 deltas of a chain. A reader of its catalog remembers their keys, in about 50 bytes each.
+const S3_DELTA_ROWS_MAX: u64 = 4_000_000;
 
 const RANGE_PATH: &str = "/v1/backup/range";
 const REST_PATH: &str = "/v1/backup/rest?tables=true";
@@ -88,13 +94,31 @@ impl<'a> Download<'a> {
             }
         };
 
-        let with_s3 = Downloaded { s3_keys: Some(BTreeMap::new()), ..rows.clone() };
-        Ok(Some(self.changed_part(base, since, BackupPart::S3Keys, &with_s3).await?.unwrap_or_else(|why| {
+        Ok(Some(self.changed_s3_keys(base, since, &rows).await?.unwrap_or_else(|why| {
             if base.chain[0].s3.is_some() {
                 (self.on_event)(CreateEvent::Comparing { what: "S3 keys", why });
             }
             Downloaded { has_scanned: true, ..rows }
         })))
+    }
+
+    /// Adds the changed S3 keys to `earlier`, or returns why all keys must be read.
+    async fn changed_s3_keys(
+        &mut self,
+        base: &Base,
+        since: &Cursors,
+        earlier: &Downloaded,
+    ) -> Result<Result<Downloaded, String>, CreateError> {
+        let earlier = Downloaded { s3_keys: Some(BTreeMap::new()), ..earlier.clone() };
+        let listed = self.changed_part(base, since, BackupPart::S3Keys, &earlier).await?;
+
+        let catalogs = catalog_chain(&base.chain).iter().filter_map(|manifest| manifest.s3.as_ref());
+        let delta_rows: u64 =
+            catalogs.filter(|s3| s3.is_delta).flat_map(|s3| &s3.catalog).map(|file| file.rows).sum();
+        Ok(listed.and_then(|listed| {
+            let is_small = listed.s3_key_bytes <= S3_KEY_BYTES_MAX && delta_rows <= S3_DELTA_ROWS_MAX;
+            if is_small { Ok(listed) } else { Err("millions of keys have changed".to_owned()) }
+        }))
     }
 
     /// Adds the changes of one part to `earlier`, or returns why they can't be listed.

@@ -20,6 +20,9 @@ use rondel_admin::{
 use rondel_server::backup::{BadFrame, Cursors, Frame, Gap, Holds, RingRange, Row, Skipped, TableRecord};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The memory for the changed S3 keys. Further keys are dropped, and the backup must then read all.
+pub(super) const S3_KEY_BYTES_MAX: usize = 128 << 20;
+
 /// The result of a download.
 #[derive(Clone, Default)]
 pub(super) struct Downloaded {
@@ -34,6 +37,8 @@ pub(super) struct Downloaded {
     pub(super) table_names: BTreeSet<String>,
     /// The changed keys by the id of their S3 bucket, or `None` if all keys must be read.
     pub(super) s3_keys: Option<BTreeMap<u64, Vec<String>>>,
+    /// The memory that all changed keys would take.
+    pub(super) s3_key_bytes: usize,
     /// The ids of the members that have missed a listing of changes.
     pub(super) absent: BTreeSet<String>,
     /// Whether any part was read in full. Such a scan does not report absent members.
@@ -179,7 +184,10 @@ impl Output<'_> {
             row.names().filter(|_| row.is_s3_key()).zip(self.downloaded.s3_keys.as_mut())
         {
             let id = String::from_utf8_lossy(id).parse().map_err(|_| BadFrame)?;
-            keys.entry(id).or_default().push(String::from_utf8_lossy(key).into_owned());
+            self.downloaded.s3_key_bytes += size_of::<String>() + key.len();
+            if self.downloaded.s3_key_bytes <= S3_KEY_BYTES_MAX {
+                keys.entry(id).or_default().push(String::from_utf8_lossy(key).into_owned());
+            }
             return Ok(());
         }
         if let Some(record) = row.table_record() {
@@ -191,7 +199,7 @@ impl Output<'_> {
         (self.on_event)(CreateEvent::Downloaded(self.rows));
         self.downloaded.highest_token = self.downloaded.highest_token.max(row.token());
 
-        let is_new = self.comparison.as_mut().is_none_or(|comparison| comparison.is_new(&row));
+        let is_new = self.comparison.as_mut().map_or(Ok(true), |comparison| comparison.is_new(&row))?;
         if is_new { self.write(row) } else { Ok(()) }
     }
 

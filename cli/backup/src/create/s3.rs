@@ -13,7 +13,7 @@ use crate::{
     cluster::{S3_PATH, query_value},
     directory::{
         DataFile, Directory, DirectoryError, Entry, Extent, FORMAT_S3, FORMAT_S3_CURRENT, FORMAT_S3_EXTENDED,
-        Manifest, Packs, S3Files, S3Writer, StoredVersions, key_mark,
+        Manifest, Packs, S3Files, S3Writer, StoredVersions,
     },
 };
 use bytes::BytesMut;
@@ -63,27 +63,27 @@ impl S3Base {
         Ok(Self { catalogs, bytes: Packs::new(directory, chain).total_bytes(), changed })
     }
 
-    fn versions(&self, bucket: u64, key: &str) -> &[(Serial, Extent)] {
-        let mark = key_mark(bucket, key.as_bytes());
-        self.catalogs.iter().find_map(|catalog| catalog.get(&mark)).map_or(&[], Vec::as_slice)
+    fn versions(&self, bucket: u64, key: &str) -> Result<Vec<(Serial, Extent)>, DirectoryError> {
+        let mut found = self.catalogs.iter().map(|catalog| catalog.get(bucket, key));
+        found.find(|versions| !versions.as_ref().is_ok_and(Vec::is_empty)).unwrap_or(Ok(Vec::new()))
     }
 }
 
 /// A key whose next page of versions is still to be read.
 #[derive(Default)]
-struct PendingKey<'a> {
+struct PendingKey {
     key: String,
     /// The last version of the previous page.
     below: Option<Serial>,
     /// The base's versions under `below`, oldest first.
-    base: &'a [(Serial, Extent)],
+    base: Vec<(Serial, Extent)>,
     /// The data of the page that has arrived, also in failed attempts.
     received: BTreeMap<Serial, Extent>,
     /// The catalog files of the previous pages, oldest version first.
     newer: Vec<DataFile>,
 }
 
-impl PendingKey<'_> {
+impl PendingKey {
     fn request(&self) -> KeyRequest {
         let known = self.base_of_page().iter().map(|(serial, _)| serial).chain(self.received.keys());
         KeyRequest { key: self.key.clone(), known: known.copied().collect() }
@@ -102,7 +102,7 @@ impl PendingKey<'_> {
 }
 
 /// Removes the keys of the next request: some first pages, or one later page.
-fn take_batch<'a>(keys: &mut VecDeque<PendingKey<'a>>) -> VecDeque<PendingKey<'a>> {
+fn take_batch(keys: &mut VecDeque<PendingKey>) -> VecDeque<PendingKey> {
     let mut known = 0;
     let first_pages = keys.iter().take_while(|key| {
         known += key.base_of_page().len();
@@ -161,7 +161,7 @@ struct Download<'a> {
     /// Whether the catalog needs [`FORMAT_S3_CURRENT`].
     has_current_records: bool,
     /// The keys that wait for a request.
-    queue: VecDeque<PendingKey<'a>>,
+    queue: VecDeque<PendingKey>,
     /// Selects the admin listener, and advances with each failure.
     listener: usize,
     /// The number of failures since the last progress.
@@ -216,7 +216,7 @@ impl<'a> Download<'a> {
     async fn all_buckets(
         &mut self,
         cluster: &Cluster<'_>,
-        base: &'a S3Base,
+        base: &S3Base,
         mut page: Vec<BucketRecord>,
     ) -> Result<(), CreateError> {
         while let Some(last) = page.last() {
@@ -232,7 +232,7 @@ impl<'a> Download<'a> {
     async fn bucket(
         &mut self,
         cluster: &Cluster<'_>,
-        base: &'a S3Base,
+        base: &S3Base,
         bucket: BucketRecord,
     ) -> Result<(), CreateError> {
         let (name, id, mut next) = (bucket.name.clone(), bucket.id, Some(String::new()));
@@ -253,9 +253,10 @@ impl<'a> Download<'a> {
                     page = self.get(cluster, &resource).await?;
                 }
             }
-            let pending =
-                |key: String| PendingKey { base: base.versions(id, &key), key, ..PendingKey::default() };
-            self.queue.extend(page.keys.into_iter().map(pending));
+            for key in page.keys {
+                let base = base.versions(id, &key)?;
+                self.queue.push_back(PendingKey { key, base, ..PendingKey::default() });
+            }
 
             while !self.queue.is_empty() {
                 let mut keys = take_batch(&mut self.queue);
@@ -305,7 +306,7 @@ impl<'a> Download<'a> {
         cluster: &Cluster<'_>,
         bucket: &str,
         id: u64,
-        keys: &mut VecDeque<PendingKey<'a>>,
+        keys: &mut VecDeque<PendingKey>,
     ) -> Result<(), CreateError> {
         let (client, address) = cluster.endpoint(self.listener)?;
         let mut path =
@@ -339,7 +340,7 @@ impl<'a> Download<'a> {
     fn receive(
         &mut self,
         response: &mut Response,
-        keys: &mut VecDeque<PendingKey<'a>>,
+        keys: &mut VecDeque<PendingKey>,
     ) -> Result<(), StreamError> {
         loop {
             if response.buffer.first() == Some(&Skipped::TAG) {
@@ -394,7 +395,7 @@ impl<'a> Download<'a> {
     /// take an old one for current. The other versions follow oldest first, so that the store only appends to its pages.
     fn put_page(
         &mut self,
-        mut key: PendingKey<'a>,
+        mut key: PendingKey,
         mut versions: Vec<(VersionRecord, Extent)>,
     ) -> Result<(), DirectoryError> {
         self.failures = 0;
@@ -426,7 +427,7 @@ impl<'a> Download<'a> {
         };
 
         key.newer.splice(..0, self.writer.set_aside(&entries)?);
-        key.base = &key.base[..key.base.partition_point(|(serial, _)| *serial < below)];
+        key.base.truncate(key.base.partition_point(|(serial, _)| *serial < below));
         key.below = next;
         key.received.clear();
         self.queue.push_front(key);
@@ -484,7 +485,7 @@ mod tests {
         let skipped = &mut BTreeSet::new();
         let on_event = &mut drop;
         let mut download = Download::new(S3Writer::new(&directory, 0, false).unwrap(), skipped, on_event);
-        download.queue.push_back(PendingKey { key: "k".into(), base: &base, ..PendingKey::default() });
+        download.queue.push_back(PendingKey { key: "k".into(), base: base.clone(), ..PendingKey::default() });
 
         for page in base.rchunks(PAGE_VERSIONS) {
             let mut keys = take_batch(&mut download.queue);

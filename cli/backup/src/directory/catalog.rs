@@ -4,9 +4,10 @@
 //! versions. The marker hides the key's versions in earlier catalogs.
 
 use super::{DataFile, Directory, DirectoryError, Entry, Extent, Manifest};
+use crate::sorting::{SortedTable, Sorter, join, split, split_hash};
 use bytes::Bytes;
 use rondel_server::backup::{Row, s3::Serial};
-use rustc_hash::{FxHashMap, FxHashSet};
+use rustc_hash::FxHashSet;
 use std::{collections::BTreeMap, iter::Peekable, sync::Arc};
 
 /// One row of a catalog's files.
@@ -18,10 +19,24 @@ pub(crate) enum CatalogRow {
 
 type CatalogRows<'a> = Box<dyn Iterator<Item = Result<CatalogRow, DirectoryError>> + Send + 'a>;
 
-/// By [`key_mark`]: the versions that have data, oldest first.
-pub(crate) type StoredVersions = FxHashMap<[u8; 16], Vec<(Serial, Extent)>>;
+/// The memory for the versions of one catalog, of which a chain has up to 70.
+const VERSIONS_MEMORY_BYTES: usize = 4 << 20;
 
-pub(crate) fn key_mark(bucket: u64, key: &[u8]) -> [u8; 16] {
+/// The versions of one catalog that have data: the hash of the key, the serial and the extent.
+#[derive(Debug)]
+pub(crate) struct StoredVersions(SortedTable<6>);
+
+impl StoredVersions {
+    /// Returns the versions of a key, oldest first.
+    pub(crate) fn get(&self, bucket: u64, key: &str) -> Result<Vec<(Serial, Extent)>, DirectoryError> {
+        let records = self.0.get(split_hash(key_mark(bucket, key.as_bytes())))?;
+        let decode =
+            |[_, _, high, low, offset, bytes]: [u64; 6]| (join([high, low]).into(), Extent { offset, bytes });
+        Ok(records.into_iter().map(decode).collect())
+    }
+}
+
+fn key_mark(bucket: u64, key: &[u8]) -> [u8; 16] {
     Row::mark_of(&[&bucket.to_be_bytes(), key].concat())
 }
 
@@ -80,23 +95,21 @@ impl Directory {
     }
 
     fn own_stored_versions(&self, manifest: &Manifest) -> Result<StoredVersions, DirectoryError> {
-        let mut keys = StoredVersions::default();
+        let mut sorter = Sorter::default();
         let mut id = 0;
         for entry in self.own_catalog(manifest) {
             match entry? {
                 Entry::Bucket(bucket) => id = bucket.id,
                 Entry::Version { record, data } if record.size > 0 => {
-                    let stored = keys
-                        .entry(key_mark(id, record.key.as_bytes()))
-                        .or_insert_with(|| Vec::with_capacity(1));
-                    stored.push((record.serial, data));
+                    let [key_high, key_low] = split_hash(key_mark(id, record.key.as_bytes()));
+                    let [serial_high, serial_low] = split(record.serial.into());
+                    sorter.push([key_high, key_low, serial_high, serial_low, data.offset, data.bytes])?;
                 }
                 Entry::Version { .. } => {}
             }
         }
 
-        keys.values_mut().for_each(|stored| stored.sort_unstable_by_key(|(serial, _)| *serial));
-        Ok(keys)
+        sorter.into_table(VERSIONS_MEMORY_BYTES).map(StoredVersions)
     }
 
     fn catalog_rows<'a>(&'a self, manifest: &'a Manifest) -> CatalogRows<'a> {

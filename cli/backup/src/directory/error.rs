@@ -141,9 +141,21 @@ pub enum DirectoryError {
     /// The directory has keys, and this manifest is plain.
     #[error("{} is not encrypted", .0.display())]
     NotEncrypted(PathBuf),
+    /// The temporary file for data that exceeds the memory cannot be written or read.
+    #[error("cannot use a temporary file in {}; set TMPDIR to a directory with room", path.display())]
+    Temporary {
+        /// The directory of temporary files.
+        path: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
 }
 
 impl DirectoryError {
+    pub(crate) fn temporary(source: io::Error) -> Self {
+        Self::Temporary { path: tempfile::env::temp_dir(), source }
+    }
+
     pub(super) fn writing(path: &Path) -> impl Fn(io::Error) -> Self {
         |source| Self::Write { path: path.to_owned(), source }
     }

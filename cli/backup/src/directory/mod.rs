@@ -31,7 +31,7 @@ pub(crate) mod tests;
 mod writer;
 
 pub use cache::DirectoryCache;
-pub(crate) use catalog::{StoredVersions, catalog_chain, key_mark};
+pub(crate) use catalog::{StoredVersions, catalog_chain};
 pub use encryption::BackupKeys;
 pub use error::DirectoryError;
 pub use manifest::FORMAT_MAX;

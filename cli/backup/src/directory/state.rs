@@ -4,8 +4,12 @@
 //! objects: the newest backup lists every other row, either in full or as a reference by hash to an older one.
 
 use super::{Directory, DirectoryError, FORMAT_CHANGES, Manifest};
+use crate::sorting::{PositionSet, Sorter, split_hash};
 use rondel_server::backup::{Holds, Row};
 use rustc_hash::{FxHashMap, FxHashSet};
+
+/// The keys that a merge remembers, in 34 MiB. With more, it sorts the keys of the whole chain.
+const SEEN_KEYS_MAX: usize = if cfg!(test) { 4 } else { 1_500_000 };
 
 type RowIterator<'a> = Box<dyn Iterator<Item = Result<Row, DirectoryError>> + Send + 'a>;
 
@@ -29,7 +33,7 @@ pub(crate) struct ChainRows<'a> {
 }
 
 impl<'a> ChainRows<'a> {
-    /// `is_wanted` must depend only on a row's key. The wanted keys of incremental backups each take 16 bytes of memory.
+    /// `is_wanted` must depend only on a row's key.
     pub(crate) fn new(
         directory: &'a Directory,
         chain: &'a [Manifest],
@@ -56,6 +60,31 @@ impl<'a> ChainRows<'a> {
     pub(crate) fn unresolved_references(&self) -> usize {
         self.merge.unresolved_references()
     }
+
+    /// Reads the whole chain, and returns the positions of the objects that an earlier one supersedes.
+    fn find_superseded(&self) -> Result<PositionSet, DirectoryError> {
+        let mut sorter = Sorter::default();
+        let mut position = 0;
+        for row in self.directory.rows_of(self.chain.iter().flat_map(|manifest| &manifest.files)) {
+            let row = row?;
+            if (self.is_wanted)(&row) && self.merge.kind_of(&row) == Holds::Object {
+                let [high, low] = split_hash(identity(&row));
+                sorter.push([high, low, position])?;
+                position += 1;
+            }
+        }
+
+        let mut superseded = PositionSet::default();
+        let mut previous = None;
+        for record in sorter.into_sorted()? {
+            let [high, low, position] = record?;
+            if previous == Some([high, low]) {
+                superseded.insert(position);
+            }
+            previous = Some([high, low]);
+        }
+        Ok(superseded)
+    }
 }
 
 impl Iterator for ChainRows<'_> {
@@ -63,6 +92,13 @@ impl Iterator for ChainRows<'_> {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
+            if self.merge.is_full() {
+                match self.find_superseded() {
+                    Ok(superseded) => self.merge.known = KnownObjects::Superseded(superseded),
+                    Err(error) => return Some(Err(error)),
+                }
+            }
+
             match self.rows.next() {
                 Some(Ok(row)) if (self.is_wanted)(&row) => {
                     let is_gone = row.item.is_empty() && self.chain[self.next - 1].format >= FORMAT_CHANGES;
@@ -90,12 +126,47 @@ struct ChainMerge {
     is_newest: bool,
     /// No backup follows the oldest one, so its objects need not be remembered.
     is_oldest: bool,
-    seen_objects: FxHashSet<[u8; 16]>,
+    known: KnownObjects,
+    /// The number of objects so far.
+    objects: u64,
     /// The content hash of each referenced value that has not been found yet.
     references: FxHashMap<[u8; 16], [u8; 16]>,
 }
 
+/// How a merge recognizes a superseded object.
+enum KnownObjects {
+    /// The keys so far.
+    Seen(FxHashSet<[u8; 16]>),
+    /// The positions of all superseded objects.
+    Superseded(PositionSet),
+}
+
+impl Default for KnownObjects {
+    fn default() -> Self {
+        Self::Seen(FxHashSet::default())
+    }
+}
+
 impl ChainMerge {
+    fn is_full(&self) -> bool {
+        matches!(&self.known, KnownObjects::Seen(keys) if keys.len() >= SEEN_KEYS_MAX)
+    }
+
+    fn kind_of(&self, row: &Row) -> Holds {
+        if self.is_of_changes { Holds::Object } else { row.holds }
+    }
+
+    /// Notes the next object, and returns whether it is the newest of its key.
+    fn note_object(&mut self, name: [u8; 16]) -> bool {
+        let position = self.objects;
+        self.objects += 1;
+        match &mut self.known {
+            KnownObjects::Seen(keys) if self.is_oldest => !keys.contains(&name),
+            KnownObjects::Seen(keys) => keys.insert(name),
+            KnownObjects::Superseded(positions) => !positions.contains(position),
+        }
+    }
+
     /// Announces that the next rows come from the backup at `index` of a chain of `length` backups.
     fn begin_backup(&mut self, index: usize, length: usize) {
         (self.is_newest, self.is_oldest) = (index == 0, index + 1 == length);
@@ -104,9 +175,8 @@ impl ChainMerge {
     /// Returns the row if it is to be restored.
     fn filter(&mut self, row: Row) -> Option<Row> {
         let name = identity(&row);
-        match if self.is_of_changes { Holds::Object } else { row.holds } {
-            Holds::Object if self.is_oldest => (!self.seen_objects.contains(&name)).then_some(row),
-            Holds::Object => self.seen_objects.insert(name).then_some(row),
+        match self.kind_of(&row) {
+            Holds::Object => self.note_object(name).then_some(row),
             Holds::AsBefore if self.is_newest => {
                 self.references.insert(name, *row.item.first_chunk()?);
                 None
@@ -129,6 +199,7 @@ impl ChainMerge {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::directory::tests::copy;
     use bytes::Bytes;
 
     fn row(holds: Holds, name: &'static str, item: &'static str) -> Row {
@@ -154,6 +225,31 @@ mod tests {
         let object = |name, item| row(Holds::Object, name, item);
         let found = merged(&[&[object("a", "new")], &[object("a", "old"), object("b", "old")]]);
         assert_eq!(found, (vec![object("a", "new"), object("b", "old")], 0));
+    }
+
+    #[test]
+    fn a_chain_with_more_keys_than_fit_in_memory_yields_the_newest_row_of_each() {
+        let dir = tempfile::tempdir().unwrap();
+        let directory = Directory::open_or_create(dir.path()).unwrap();
+        let object = |key: u64, backup: u64| Row {
+            holds: Holds::Object,
+            row: key.to_string().into(),
+            item: backup.to_string().into(),
+        };
+        for backup in 1..=3 {
+            let rows = (0..60).filter(|key| key % backup == 0).map(|key| object(key, backup));
+            copy(&directory, backup, (backup > 1).then(|| backup - 1), rows.collect());
+        }
+
+        let chain = directory.chain("3").unwrap();
+        let mut rows = ChainRows::new(&directory, &chain, |row| row.row != "6");
+        let mut found: Vec<Row> = rows.by_ref().map(Result::unwrap).collect();
+        assert!(matches!(rows.merge.known, KnownObjects::Superseded(_)));
+
+        let newest = |key: u64| object(key, (1..=3).rfind(|backup| key.is_multiple_of(*backup)).unwrap());
+        let expected: Vec<Row> = (0..60).filter(|key| *key != 6).map(newest).collect();
+        found.sort_by_key(|row| (row.row.len(), row.row.clone()));
+        assert_eq!(found, expected);
     }
 
     #[test]

@@ -7,6 +7,7 @@ mod consistent;
 mod credentials;
 mod delegations;
 mod later;
+mod later_versions;
 mod namesakes;
 mod owners;
 mod receipts;

@@ -141,7 +141,7 @@ pub(super) async fn restore(
     let backup_id = chain[0].began_ms;
     let requests = Requests { cluster, options, backup_id, bucket: String::new(), listener: 0 };
     let packs = Packs::new(directory, chain);
-    let review = AccessReview::new(restore);
+    let review = AccessReview::new(restore)?;
     let mut upload =
         Upload { requests, packs, review, bucket: None, report, on_event, skipped_markers: None };
 
@@ -158,7 +158,7 @@ pub(super) async fn restore(
             (Entry::Version { .. }, BucketOutcome::Refused(_)) => upload.report.refused += 1,
             (Entry::Version { mut record, .. }, BucketOutcome::Created) if options.dry_run => {
                 if let Some(bucket) = &upload.bucket {
-                    upload.review.review_version(bucket, &mut record, None);
+                    upload.review.review_version(bucket, &mut record, None)?;
                 }
                 upload.report.tally.restored += 1;
             }
@@ -248,7 +248,7 @@ impl Upload<'_> {
 
         let present: Vec<Option<VersionAccess>> = self.requests.look_up("present-versions", &records).await?;
         for (index, record) in records.into_iter().enumerate() {
-            self.review.review_version(bucket, record, present.get(index).and_then(Option::as_ref));
+            self.review.review_version(bucket, record, present.get(index).and_then(Option::as_ref))?;
         }
         Ok(())
     }

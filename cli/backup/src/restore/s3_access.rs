@@ -5,14 +5,16 @@
 //! had withdrawn access before the deletion.
 
 use super::{
-    Restore, RestoreOptions, RestoreReport, credentials::CredentialHistory, later::LaterBackup,
-    owners::OwnedResource, receipts::RestoreReceipts, s3::selected,
+    Restore, RestoreOptions, RestoreReport,
+    credentials::CredentialHistory,
+    later::LaterBackup,
+    later_versions::{AccessTable, AccessTableBuilder},
+    owners::OwnedResource,
+    receipts::RestoreReceipts,
+    s3::selected,
 };
-use crate::directory::{Directory, Entry};
-use rondel_server::backup::{
-    Row,
-    s3::{BucketRecord, TestedTags, VersionAccess, VersionRecord},
-};
+use crate::directory::{Directory, DirectoryError, Entry};
+use rondel_server::backup::s3::{BucketRecord, TestedTags, VersionAccess, VersionRecord};
 use std::collections::BTreeMap;
 
 /// Decides who may read the buckets and versions that a restore writes.
@@ -36,8 +38,9 @@ enum HeldBackPart {
 
 /// What a later backup says about the selected buckets.
 struct LaterCatalog {
-    /// Each bucket by its identity, with the access of its versions by their [marks](version_mark).
-    buckets: BTreeMap<String, (BucketRecord, BTreeMap<[u8; 16], VersionAccess>)>,
+    /// By their identities.
+    buckets: BTreeMap<String, BucketRecord>,
+    versions: AccessTable,
     receipts: RestoreReceipts,
     is_of_source: bool,
 }
@@ -56,16 +59,16 @@ pub(super) struct ReviewedBucket {
 
 impl<'a> AccessReview<'a> {
     /// Reads the catalogs of the later backups.
-    pub(super) fn new(restore: &Restore<'a>) -> Self {
+    pub(super) fn new(restore: &Restore<'a>) -> Result<Self, DirectoryError> {
         let read = |backup| LaterCatalog::read(restore.directory, restore.options, backup);
-        Self {
+        Ok(Self {
             options: restore.options,
             is_in_place: restore.is_in_place,
             credentials: restore.credential_history(),
-            later: restore.later.iter().map(read).collect(),
+            later: restore.later.iter().map(read).collect::<Result<_, _>>()?,
             receipts: RestoreReceipts::of(&restore.current.sets),
             held_back: BTreeMap::new(),
-        }
+        })
     }
 
     /// Reviews a bucket of the backup. `present` is the cluster's bucket of that name.
@@ -101,19 +104,20 @@ impl<'a> AccessReview<'a> {
         bucket: &ReviewedBucket,
         version: &mut VersionRecord,
         present: Option<&VersionAccess>,
-    ) {
-        let Some(own) = version.access(&bucket.tested_tags) else { return };
+    ) -> Result<(), DirectoryError> {
+        let Some(own) = version.access(&bucket.tested_tags) else { return Ok(()) };
         let identity = bucket.record.identity();
         self.record(&identity);
         if self.options.revive_access {
-            return;
+            return Ok(());
         }
 
         let is_deleted = self.held_until_ms(&identity).is_some_and(|until_ms| own.modified_ms <= until_ms);
-        let later = self
-            .newest_catalog(&identity)
-            .map_or(Some(&own), |catalog| catalog.buckets.get(&identity)?.1.get(&version_mark(version)));
-        let newest = present.or(later.filter(|_| !is_deleted));
+        let later = match self.newest_catalog(&identity) {
+            Some(catalog) => catalog.versions.get(&identity, version)?,
+            None => Some(own),
+        };
+        let newest = present.or(later.as_ref().filter(|_| !is_deleted));
 
         let changes = [
             (HeldBackPart::Acl, version.narrow_acl(newest)),
@@ -122,6 +126,7 @@ impl<'a> AccessReview<'a> {
         for (part, _) in changes.into_iter().filter(|(_, has_changed)| *has_changed) {
             self.count(bucket, part);
         }
+        Ok(())
     }
 
     /// Whether a version that the cluster lacks must stay out of its bucket.
@@ -156,7 +161,7 @@ impl<'a> AccessReview<'a> {
 
     fn follow_later_backup(&self, bucket: &mut ReviewedBucket) {
         let identity = bucket.record.identity();
-        let Some((newest, _)) = self.later.iter().find_map(|catalog| catalog.buckets.get(&identity)) else {
+        let Some(newest) = self.later.iter().find_map(|catalog| catalog.buckets.get(&identity)) else {
             return;
         };
 
@@ -292,39 +297,41 @@ impl ReviewedBucket {
 
 impl LaterCatalog {
     /// Reads a catalog up to its first corrupt entry. What it then lacks counts as deleted, which errs on the safe side.
-    fn read(directory: &Directory, options: &RestoreOptions, backup: &LaterBackup) -> Self {
+    fn read(
+        directory: &Directory,
+        options: &RestoreOptions,
+        backup: &LaterBackup,
+    ) -> Result<Self, DirectoryError> {
         // A bucket's settings matter even if it has lost the selected key.
         let options = RestoreOptions { key: None, ..options.clone() };
         let chain = directory.chain(&backup.name).unwrap_or_default();
 
-        let mut buckets = Vec::new();
+        let mut buckets = BTreeMap::new();
+        let mut versions = AccessTableBuilder::new();
+        let mut identity = String::new();
         let mut tested_tags = TestedTags::default();
         for entry in selected(directory, &options, &chain).map_while(Result::ok) {
             match entry {
                 Entry::Bucket(record) => {
+                    identity = record.identity();
                     tested_tags = record.tested_tags();
-                    buckets.push((record, BTreeMap::new()));
+                    buckets.insert(identity.clone(), record);
                 }
                 Entry::Version { record, .. } => {
-                    if let Some(((_, versions), access)) = buckets.last_mut().zip(record.access(&tested_tags))
-                    {
-                        versions.insert(version_mark(&record), access);
+                    if let Some(access) = record.access(&tested_tags) {
+                        versions.insert(&identity, &record, &access)?;
                     }
                 }
             }
         }
 
-        Self {
-            buckets: buckets.into_iter().map(|bucket| (bucket.0.identity(), bucket)).collect(),
+        Ok(Self {
+            buckets,
+            versions: versions.finish()?,
             receipts: RestoreReceipts::of(&backup.sets),
             is_of_source: backup.is_of_source,
-        }
+        })
     }
-}
-
-/// Identifies a version within its bucket.
-fn version_mark(version: &VersionRecord) -> [u8; 16] {
-    Row::mark_of(format!("{}/{}", version.id(), version.key).as_bytes())
 }
 
 fn revive_advice(bucket: &str) -> String {

@@ -260,6 +260,18 @@ impl From<Serial> for String {
     }
 }
 
+impl From<Serial> for u128 {
+    fn from(Serial(serial): Serial) -> Self {
+        serial
+    }
+}
+
+impl From<u128> for Serial {
+    fn from(serial: u128) -> Self {
+        Self(serial)
+    }
+}
+
 impl TryFrom<String> for Serial {
     type Error = ParseIntError;
 
