@@ -10,8 +10,9 @@ use rondel_core::{
     node::MemberState,
     request::{RequestError, Total},
 };
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use std::{
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -21,7 +22,7 @@ const WORKER: &str = "usage-accounting";
 const WRITE_EVERY: Duration = Duration::from_secs(60);
 /// Stored data is sampled once in this many flushes.
 const LOOK_EVERY: u32 = 60;
-/// The memory for one month's lines on a node. Beyond it, traffic is counted by user only, so that requests for made-up
+/// The size of one month's lines on a node. Beyond it, traffic is counted by user only, so that requests for made-up
 /// buckets can't fill memory and disk.
 const LINES_BYTES_MAX: usize = 16 << 20;
 /// The overhead of a line, besides its names.
@@ -37,11 +38,14 @@ pub(crate) const GUEST: &str = "guest";
 /// A user (`None` for guests) and a target.
 type Of = (Option<Arc<str>>, Target);
 
-/// The traffic since the last flush. Lines stay allocated until the month ends.
+/// The traffic since the last flush.
 #[derive(Default)]
 struct Lines {
     month: Option<Month>,
+    /// The lines that have had traffic since the flush before the last.
     asked: FxHashMap<Of, Traffic>,
+    /// The hashes of all lines of the month, and the size of those lines.
+    known: FxHashSet<u64>,
     bytes: usize,
 }
 
@@ -159,23 +163,29 @@ impl Lines {
             Target::Type(kind) => kind.len(),
             Target::Bucket(bucket) => bucket.kind().len() + bucket.name().len(),
         };
-        let bytes = self.bytes + LINE_BYTES + names;
-        if bytes > LINES_BYTES_MAX && of.1 != Target::Any {
-            return self.add((of.0, Target::Any), asked);
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(&of);
+        if !self.known.contains(&hash) {
+            let bytes = self.bytes + LINE_BYTES + names;
+            if bytes > LINES_BYTES_MAX && of.1 != Target::Any {
+                return self.add((of.0, Target::Any), asked);
+            }
+            self.known.insert(hash);
+            self.bytes = bytes;
         }
-        self.bytes = bytes;
+
         // A slice would pin the whole request in memory.
         self.asked.insert((of.0, of.1.detached()), asked);
     }
 
     /// Takes the unflushed traffic with its month. Later traffic counts for the month `now`.
     fn take(&mut self, now: Month) -> (Month, Vec<(Of, Traffic)>) {
-        let is_new = |asked: &Traffic| *asked != Traffic::default();
-        let new = self.asked.iter_mut().filter(|(_, asked)| is_new(asked));
-        let lines = new.map(|(of, asked)| (of.clone(), std::mem::take(asked))).collect();
+        // Otherwise every bucket that a client has ever named would take memory until the month ends.
+        self.asked.retain(|_, asked| *asked != Traffic::default());
+        let lines = self.asked.iter_mut().map(|(of, asked)| (of.clone(), std::mem::take(asked))).collect();
+
         let month = self.month.replace(now).unwrap_or(now);
         if month != now {
-            (self.asked, self.bytes) = (FxHashMap::default(), 0);
+            *self = Self { month: Some(now), ..Self::default() };
         }
         (month, lines)
     }
@@ -218,6 +228,21 @@ mod tests {
         lines.add(of(), one);
         assert_eq!(lines.take(january), (december, vec![(of(), one)]));
         assert_eq!((lines.take(january), lines.bytes), ((january, Vec::new()), 0));
+    }
+
+    #[test]
+    fn an_idle_line_is_dropped_and_counts_only_once_against_the_limit() {
+        let month: Month = "2026-12".parse().unwrap();
+        let one = Traffic { requests: 1, ..Traffic::default() };
+        let mut lines = Lines::default();
+        for _ in 0..3 {
+            lines.add((None, bucket("carts")), one);
+            assert_eq!(lines.take(month).1, [((None, bucket("carts")), one)]);
+
+            lines.take(month);
+            assert!(lines.asked.is_empty());
+        }
+        assert_eq!(lines.bytes, LINE_BYTES + "default".len() + "carts".len());
     }
 
     #[test]
