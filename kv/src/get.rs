@@ -95,10 +95,8 @@ impl Fetched {
     }
 
     pub(crate) fn of(object: &Msg<Object>, now_ms: u64, allow_mult: bool, head: bool) -> Self {
-        let mut siblings = ObjectView::of(object).siblings(now_ms, allow_mult);
-        if head {
-            siblings.iter_mut().for_each(|sibling| sibling.content.value.clear());
-        }
+        let view = ObjectView::of(object);
+        let siblings = if head { view.heads(now_ms, allow_mult) } else { view.siblings(now_ms, allow_mult) };
         Self { siblings, context: Object::context(object) }
     }
 }

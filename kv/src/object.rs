@@ -91,6 +91,29 @@ impl ArchivedSibling {
     pub(crate) fn dot(&self) -> Dot {
         (&self.dot).into()
     }
+
+    /// Decodes all but the value, which may be large.
+    pub(crate) fn decode_head(&self) -> Sibling {
+        let stored = &self.content;
+        let content = Content {
+            value: Vec::new(),
+            content_type: Wire::decode(&stored.content_type),
+            charset: Wire::decode(&stored.charset),
+            content_encoding: Wire::decode(&stored.content_encoding),
+            user_metadata: Wire::decode(&stored.user_metadata),
+            indexes: Wire::decode(&stored.indexes),
+            links: Wire::decode(&stored.links),
+            expires_at_ms: Wire::decode(&stored.expires_at_ms),
+            tombstone: stored.tombstone,
+        };
+        Sibling {
+            dot: self.dot(),
+            content_hash: self.content_hash,
+            request: self.request(),
+            hlc: self.hlc(),
+            content,
+        }
+    }
 }
 
 impl Object {

@@ -29,7 +29,7 @@ pub fn view(object: &Msg<Object>, now_ms: u64) -> Vec<Sibling> {
     ObjectView::of(object).siblings(now_ms, true)
 }
 
-/// A stored object as its readers see it. Only [`ObjectView::siblings`] allocates.
+/// A stored object as its readers see it. Only [`ObjectView::siblings`] and [`ObjectView::heads`] allocate.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct ObjectView<'a> {
     stored: &'a [ArchivedSibling],
@@ -62,9 +62,23 @@ impl<'a> ObjectView<'a> {
 
     /// Decodes the visible siblings, newest first. Those that have expired by `now_ms` become tombstones.
     pub(crate) fn siblings(self, now_ms: u64, keeps_siblings: bool) -> Vec<Sibling> {
+        self.decoded(now_ms, keeps_siblings, Sibling::decode)
+    }
+
+    /// As [`ObjectView::siblings`], with empty values.
+    pub(crate) fn heads(self, now_ms: u64, keeps_siblings: bool) -> Vec<Sibling> {
+        self.decoded(now_ms, keeps_siblings, ArchivedSibling::decode_head)
+    }
+
+    fn decoded(
+        self,
+        now_ms: u64,
+        keeps_siblings: bool,
+        decode: fn(&ArchivedSibling) -> Sibling,
+    ) -> Vec<Sibling> {
         let mut siblings = Vec::with_capacity(self.stored.len());
         for stored in self.visible(keeps_siblings) {
-            let mut sibling = Sibling::decode(stored);
+            let mut sibling = decode(stored);
             sibling.content.expires_at_ms = self.expires_at_ms(stored);
             if self.is_deleted(stored, now_ms) {
                 sibling.content = Content::tombstone();

@@ -175,7 +175,7 @@ fn bounded(seen: Hlc, unix_ms: u64) -> Hlc {
 
 fn check_condition(put: &ArchivedPut, held: Option<&Msg<Object>>, now_ms: u64) -> Result<(), PutRefusal> {
     let has_unseen_value = |held| {
-        let siblings = ObjectView::of(held).siblings(now_ms, put.allow_mult);
+        let siblings = ObjectView::of(held).heads(now_ms, put.allow_mult);
         siblings.iter().any(|sibling| !sibling.is_deleted() && !put.context.covers(sibling.dot))
     };
     match Condition::decode(&put.condition) {
