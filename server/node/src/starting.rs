@@ -82,6 +82,12 @@ impl StartingNode {
         let exporter = Arc::new(recorder());
         let recorder = Arc::new(MetricsTap::new(exporter.clone(), &LATENCY_BOUNDS));
         let connections_max = connections_max(interfaces.len());
+        if let Some(bytes) = config.affordable_object_bytes() {
+            tracing::warn!(
+                "objects of over {} MiB can take this node beyond its memory: store none, or give it 1.5 GiB",
+                bytes >> 20
+            );
+        }
         let tls = Tls::new(env, config.tls.clone(), certificate_names(&config, &interfaces), &*recorder);
         tls.check().map_err(NodeError::Tls)?;
         let webhooks = config.load_webhooks(read_text).map_err(NodeError::Webhook)?;

@@ -2,6 +2,11 @@
 
 use super::{Config, Layers, maybe_number};
 use rondel_core::node::Resources;
+use rondel_kv::OBJECT_BYTES_MAX;
+
+/// A node can be the reader, the coordinator and a replica of large objects at once. Their copies then take about twelve times
+/// the size of one, and must leave over half of the memory to the caches and the other requests.
+const MEMORY_PER_OBJECT: u64 = 32;
 
 impl Layers {
     /// Gives the unset numbers of threads and sizes of caches their defaults for `resources`, or for
@@ -31,6 +36,11 @@ pub(super) fn buffer_bytes_max(layers: &Layers) -> usize {
 }
 
 impl Config {
+    /// Returns the size of the largest object that the node's memory affords, if clients may store larger ones.
+    pub(crate) fn affordable_object_bytes(&self) -> Option<u64> {
+        self.memory_bytes.map(|bytes| bytes / MEMORY_PER_OBJECT).filter(|bytes| *bytes < OBJECT_BYTES_MAX)
+    }
+
     /// Returns the memory for the large rows that requests are working on.
     pub(crate) fn row_memory_bytes(&self) -> usize {
         let mut resources = Resources::detect();
