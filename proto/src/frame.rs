@@ -49,6 +49,8 @@ pub mod flags {
     pub const ACCEPT: u8 = 8;
     /// The receiver may have coordinated this write already. It reports the outcome, and never executes the write.
     pub const RETRY: u8 = 16;
+    /// On a read: the receiver returns the item without its large parts. Shares its bit with [`RETRY`], which applies to writes.
+    pub const OUTLINE: u8 = 16;
     /// No request waits for the write to be durable, so its sync may be batched with later ones.
     pub const LAZY: u8 = 32;
     /// The receiver answers from the rows that it has. Other replicas cover its lost ranges.

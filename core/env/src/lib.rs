@@ -9,7 +9,9 @@ mod backoff;
 mod callback;
 mod cluster_clock;
 mod courtesy;
+mod demand;
 mod disk;
+mod job_threads;
 mod lag;
 mod pace;
 mod production;
@@ -30,7 +32,11 @@ pub use callback::{CallQuarantinedError, Callback, CallbackFaults, CallbackPanic
 pub use cluster_clock::{ClockOffsets, ClockReading};
 #[doc(hidden)]
 pub use courtesy::Courtesy;
+#[doc(hidden)]
+pub use demand::Demand;
 pub use disk::{Disk, File, is_shortage};
+#[doc(hidden)]
+pub use job_threads::{JobLost, JobThreads};
 #[doc(hidden)]
 pub use lag::SchedulerLag;
 pub use pace::Pace;

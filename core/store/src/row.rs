@@ -24,6 +24,8 @@ const HEADER_BYTES: usize = 1 + CHECKSUM_BYTES + 2;
 const ACTOR_BYTES: usize = 16;
 const DIGEST_BYTES: usize = 8;
 const SINCE_BYTES: usize = 8;
+/// A smaller item is copied into its row, so that a cached row has no spare capacity.
+const COPIED_BYTES_MAX: usize = 128 << 10;
 
 const FLAG_MINE: u8 = 1;
 const FLAG_HOLE: u8 = 2;
@@ -157,17 +159,53 @@ impl Row {
         crate::patch::split_body(body).map(|(base, tail)| (body.slice_ref(base), body.slice_ref(tail)))
     }
 
-    fn encode_as(&self, tag: RowTag, at: &RowKey, Notes { digest, since_ms }: Notes, suffix: &[u8]) -> Bytes {
-        let (flag, body) = match &self.body {
-            Body::Item(item) => (0, item.as_ref()),
-            Body::Hole => (FLAG_HOLE, [].as_slice()),
+    /// Like `encode_with`, but the row takes over the buffer of a large item that nothing else refers to.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn into_encoded(self, at: &RowKey, notes: Notes) -> Bytes {
+        let is_free = |item: &Bytes| item.len() > COPIED_BYTES_MAX && item.is_unique();
+        if !matches!(&self.body, Body::Item(item) if is_free(item)) {
+            return self.encode_with(at, notes);
+        }
+
+        let header = self.header(self.tag, notes, 0);
+        let Body::Item(item) = self.body else { unreachable!("a hole was encoded above") };
+        let item_bytes = item.len();
+        let row_bytes = header.len() + item_bytes;
+
+        // The item may be a small part of its buffer, all of which the store would keep.
+        let mut out = Vec::from(item);
+        out.shrink_to(row_bytes + row_bytes / 8);
+        out.reserve_exact(header.len());
+        out.resize(row_bytes, 0);
+        out.copy_within(..item_bytes, header.len());
+        out[..header.len()].copy_from_slice(&header);
+
+        seal(at, &mut out);
+        out.into()
+    }
+
+    fn encode_as(&self, tag: RowTag, at: &RowKey, notes: Notes, suffix: &[u8]) -> Bytes {
+        let body = match &self.body {
+            Body::Item(item) => item.as_ref(),
+            Body::Hole => &[],
         };
+        let mut out = self.header(tag, notes, body.len() + suffix.len());
+        out.put_slice(body);
+        out.put_slice(suffix);
+        seal(at, &mut out);
+        out.freeze()
+    }
+
+    /// Returns the fields before the body, with a checksum of zero, and room for `body_bytes`.
+    fn header(&self, tag: RowTag, Notes { digest, since_ms }: Notes, body_bytes: usize) -> BytesMut {
+        let flag = if matches!(self.body, Body::Hole) { FLAG_HOLE } else { 0 };
         let if_any = |any: bool, flag: u8| if any { flag } else { 0 };
         let noted = if_any(self.mine.is_some(), FLAG_MINE)
             | if_any(digest.is_some(), FLAG_DIGEST)
             | if_any(since_ms.is_some(), FLAG_SINCE);
         let notes = ACTOR_BYTES + DIGEST_BYTES + SINCE_BYTES;
-        let mut out = BytesMut::with_capacity(HEADER_BYTES + notes + body.len() + suffix.len());
+        let mut out = BytesMut::with_capacity(HEADER_BYTES + notes + body_bytes);
         out.put_u8(tag.0);
         out.put_bytes(0, CHECKSUM_BYTES);
         out.put_u8(flag | noted);
@@ -177,11 +215,7 @@ impl Row {
             out.put_u64_le(actor.birth);
         }
         digest.into_iter().chain(since_ms).for_each(|note| out.put_u64_le(note));
-        out.put_slice(body);
-        out.put_slice(suffix);
-        let sum = checksum(at, tag.0, &out[1 + CHECKSUM_BYTES..]);
-        out[1..=CHECKSUM_BYTES].copy_from_slice(&sum);
-        out.freeze()
+        out
     }
 
     /// Verifies and decodes the row stored at `at`. The body is a slice of `bytes`.
@@ -344,6 +378,12 @@ fn checksum_under(encoded_key: &[u8], tag: u8, fields: &[u8]) -> Option<[u8; CHE
     Some(checksum_of(table, position, &encoded_key[key::PREFIX_BYTES..], tag, fields))
 }
 
+/// Sets the checksum of an encoded row.
+fn seal(at: &RowKey, row: &mut [u8]) {
+    let sum = checksum(at, row[0], &row[1 + CHECKSUM_BYTES..]);
+    row[1..=CHECKSUM_BYTES].copy_from_slice(&sum);
+}
+
 fn checksum(at: &RowKey, tag: u8, fields: &[u8]) -> [u8; CHECKSUM_BYTES] {
     checksum_of(at.table, at.position, &at.key, tag, fields)
 }
@@ -504,6 +544,21 @@ mod tests {
             {
                 prop_assert!(bytes.as_ptr_range().contains(&item.as_ptr()));
             }
+        }
+
+        #[test]
+        fn a_large_row_in_its_items_buffer_equals_a_copied_one(place in any_place(), row in any_row(), digest: Option<u64>) {
+            let notes = Notes { digest, since_ms: digest };
+            let mut buffer = Vec::with_capacity(COPIED_BYTES_MAX + 100);
+            buffer.resize(COPIED_BYTES_MAX, 7);
+            buffer.push(8);
+            let start = buffer.as_ptr();
+
+            let row = Row { body: Body::Item(buffer.into()), ..row };
+            let copied = row.clone().into_encoded(&place, notes);
+            let moved = row.into_encoded(&place, notes);
+            prop_assert_eq!(moved.as_ptr(), start);
+            prop_assert!(moved == copied);
         }
 
         #[test]

@@ -15,7 +15,6 @@ pub mod forwarding;
 mod gc_progress;
 mod hint_holders;
 mod indexed;
-mod job_threads;
 mod large;
 mod late;
 mod live;
@@ -36,6 +35,7 @@ mod watches;
 pub mod write_batches;
 mod write_samples;
 
+pub use crate::env::{JobLost, JobThreads};
 pub(crate) use crate::reply::{Inbox, InboxItem};
 pub(crate) use arrivals::Arrivals;
 pub(crate) use comparisons::Comparisons;
@@ -45,7 +45,6 @@ pub(crate) use fallback_writes::{FallbackWrites, Without};
 pub use gc_progress::LongHistory;
 pub use gc_progress::{Counts, GcProgress};
 pub(crate) use indexed::IndexProgress;
-pub use job_threads::{JobLost, JobThreads};
 pub(crate) use late::{Arc256, Late, LateWrites, arc_of};
 pub(crate) use live::Live;
 pub(crate) use migrated::Migrated;
@@ -385,7 +384,24 @@ impl Shared {
         }
         let once_more = core_message::is_replica_write(message.head.message)
             || core_message::ALL.iter().any(|(harmless, _)| *harmless == message.head.message);
-        self.send_to_peer(to, service, message, once_more, reply);
+        self.send_to_peer(to, service, (None, message), once_more, reply);
+    }
+
+    /// As [`Shared::send`], for an [`ABSORB`](core_message::ABSORB) whose body is only the item. The transport puts `n` before
+    /// it, so that all replicas' frames share the item's bytes.
+    pub(crate) fn send_item(
+        self: &Arc<Self>,
+        to: NodeId,
+        service: usize,
+        n: u8,
+        item: Outgoing,
+        reply: ReplyTo,
+    ) {
+        if to == self.me || self.gc.progress.is_in_doubt() {
+            let body = crate::vnode::master::absorb_body(n, &item.body);
+            return self.send(to, service, Outgoing { body, ..item }, reply);
+        }
+        self.send_to_peer(to, service, (Some(n), item), true, reply);
     }
 
     /// Sends a request with [`Shared::send`] and waits for the answer until the request's deadline.
@@ -414,7 +430,7 @@ impl Shared {
         self: &Arc<Self>,
         to: NodeId,
         service: usize,
-        message: Outgoing,
+        (prefix, message): (Option<u8>, Outgoing),
         once_more: bool,
         mut reply: ReplyTo,
     ) {
@@ -451,13 +467,13 @@ impl Shared {
                 let env = shared.env.clone();
                 env.clone().spawn("send-again", async move {
                     env.sleep(RECONNECT_PAUSE).await;
-                    shared.send_to_peer(to, service, message, false, reply);
+                    shared.send_to_peer(to, service, (prefix, message), false, reply);
                 });
             } else {
                 reply.send(outcome);
             }
         });
-        transport.request(to, head, &key, body, reply.or_accepted(accepted));
+        transport.request_prefixed(to, head, &key, (prefix, body), reply.or_accepted(accepted));
     }
 
     /// As [`Shared::send`], on the connections for bulk transfers.

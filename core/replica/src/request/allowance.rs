@@ -35,16 +35,25 @@ pub fn keep_row_memory<F: Future>(work: F) -> impl Future<Output = F::Output> {
     KEPT.scope(RefCell::new(None), work)
 }
 
+/// As [`keep_row_memory`], and returns the charge, so that it can also cover the response to a client.
+#[doc(hidden)]
+pub async fn take_row_memory<F: Future>(work: F) -> (F::Output, Option<RowCharge>) {
+    keep_row_memory(async { (work.await, KEPT.with(RefCell::take)) }).await
+}
+
 /// The size of the rows that a read may fetch, and the memory for them.
 pub(super) struct ReadAllowance {
     pub(super) limit: RowLimit,
     charge: Option<RowCharge>,
     /// Whether the wait for memory has taken some of the read's time.
     pub(super) has_waited: bool,
+    /// The size of the row, if the read fetches only its outline.
+    pub(super) outlined_bytes: Option<usize>,
 }
 
 impl ReadAllowance {
-    const UNLIMITED: Self = Self { limit: RowLimit::NONE, charge: None, has_waited: false };
+    const UNLIMITED: Self =
+        Self { limit: RowLimit::NONE, charge: None, has_waited: false, outlined_bytes: None };
 
     /// Returns the allowance of a read's first attempt.
     pub(super) fn initial(shared: &Shared, service: usize) -> Self {
@@ -55,15 +64,19 @@ impl ReadAllowance {
         }
     }
 
+    /// Returns the allowance for the outline of a large row. Only the replicas need memory for the row.
+    pub(super) fn for_outline(row_bytes: usize) -> Result<Self, RequestError> {
+        pass_gate(row_bytes)?;
+        Ok(Self { outlined_bytes: Some(row_bytes), ..Self::UNLIMITED })
+    }
+
     /// Waits for the memory to read a large row. The caller must have dropped its earlier allowance.
     pub(super) async fn for_row(
         shared: &Shared,
         row_bytes: usize,
         deadline: Instant,
     ) -> Result<Self, RequestError> {
-        if GATE.try_with(|gate| gate.admit(row_bytes)).is_ok_and(|is_admitted| !is_admitted) {
-            return Err(RequestError::Overloaded);
-        }
+        pass_gate(row_bytes)?;
 
         // Waiting for more while holding some could deadlock.
         let _ = KEPT.try_with(RefCell::take);
@@ -76,12 +89,17 @@ impl ReadAllowance {
         };
 
         let _ = KEPT.try_with(|kept| kept.replace(Some(charge.clone())));
-        Ok(Self { limit: RowLimit::of(&charge), charge: Some(charge), has_waited })
+        Ok(Self { limit: RowLimit::of(&charge), charge: Some(charge), has_waited, outlined_bytes: None })
     }
 
     pub(super) fn is_charged(&self) -> bool {
         self.charge.is_some()
     }
+}
+
+fn pass_gate(row_bytes: usize) -> Result<(), RequestError> {
+    let is_admitted = GATE.try_with(|gate| gate.admit(row_bytes)).unwrap_or(true);
+    if is_admitted { Ok(()) } else { Err(RequestError::Overloaded) }
 }
 
 /// Waits until the current request's client gets the memory for a large row.

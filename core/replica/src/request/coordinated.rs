@@ -12,7 +12,7 @@ use crate::{
     vnode::{Handle, Vnode},
 };
 use bytes::Bytes;
-use rondel_proto::{Message, Wire};
+use rondel_proto::{Message, Msg, Wire};
 
 /// A restored item also gets the version vector of the item that it supersedes.
 const RESTORE_BYTES_MAX: usize = MERGED_ITEM_BYTES_MAX + (2 << 20);
@@ -154,7 +154,11 @@ impl<V: Vnode, K> Request<V, K> {
         Ok(Found { item: found.shown(&self.service.shared).map(decode).transpose()?, achieved })
     }
 
-    pub(super) async fn raw(&self) -> Result<read::RawFound, RequestError> {
+    pub(super) fn raw(&self) -> impl Future<Output = Result<read::RawFound, RequestError>> {
+        self.raw_as(read::ReadKind::Whole)
+    }
+
+    async fn raw_as(&self, kind: read::ReadKind) -> Result<read::RawFound, RequestError> {
         let plan = self.plan()?;
         let (shared, index) = (&self.service.shared, self.service.index);
         let started = plan.started;
@@ -171,9 +175,10 @@ impl<V: Vnode, K> Request<V, K> {
             rule: ReadRule { notfound_ok: self.options.notfound_ok, basic_quorum: self.options.basic_quorum },
             deadline: plan.deadline,
         };
-        let found = read::read(shared, &plan.topology, spec).await;
+        let found = read::read_as(shared, &plan.topology, spec, kind).await;
         admitted.finish_read(shared, is_owner, &found);
-        meter::count_row(found.as_ref().ok().and_then(|found| found.item.as_ref()).map_or(0, Bytes::len));
+        let row_bytes = |found: &read::RawFound| found.outlined_bytes.or(found.item.as_ref().map(Bytes::len));
+        meter::count_row(found.as_ref().ok().and_then(row_bytes).unwrap_or(0));
         // A node that is out of service may have missed acknowledged writes.
         let found = match found {
             Ok(_) if shared.has_withdrawn() => Err(RequestError::NotServing("it is out of service".into())),
@@ -181,6 +186,17 @@ impl<V: Vnode, K> Request<V, K> {
         };
         shared.metrics.services[index].read.finished(found.is_ok(), shared.env.now() - started);
         found
+    }
+}
+
+impl<V: Vnode> Request<V, ReadItem> {
+    /// Reads a small item, or the outline of a large one, and returns whether it is an outline. That is not repaired.
+    #[doc(hidden)]
+    pub async fn or_outline(self) -> Result<(Option<Msg<V::Item>>, bool), RequestError> {
+        let found =
+            self.raw_as(V::OUTLINE.map_or(read::ReadKind::Whole, |_| read::ReadKind::Outline)).await?;
+        let is_outline = found.outlined_bytes.is_some();
+        Ok((found.shown(&self.service.shared).map(decode).transpose()?, is_outline))
     }
 }
 

@@ -72,7 +72,7 @@ pub use crate::{
     quorum::Achieved,
     store::Total,
 };
-pub use allowance::{RowGate, keep_row_memory, with_row_gate};
+pub use allowance::{RowGate, keep_row_memory, take_row_memory, with_row_gate};
 pub use calls::{ReadCall, Sent};
 pub use meter::{count_touched, measure_rows, measure_rows_for};
 pub use options::{DEADLINE_DEFAULT, DEADLINE_MAX, Need, Options, RequestError, Requirement};

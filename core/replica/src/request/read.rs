@@ -68,6 +68,15 @@ impl ReadSpec {
     }
 }
 
+/// What a read returns and repairs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReadKind {
+    Whole,
+    WithoutRepair,
+    /// Only the outline of a large item, which the service must have. A large outline is read as a whole item.
+    Outline,
+}
+
 /// Whether a node is catching up, whether it is slow, and its cost. Reads prefer lower ranks.
 type OwnerRank = (bool, bool, u64);
 
@@ -87,6 +96,8 @@ pub struct RawFound {
     pub(crate) service: usize,
     /// The quorum that the read achieved.
     pub(crate) achieved: Achieved,
+    /// The size of the row, if `item` is only its outline.
+    pub(crate) outlined_bytes: Option<usize>,
 }
 
 impl RawFound {
@@ -101,37 +112,36 @@ impl RawFound {
     }
 }
 
-#[boxed]
 #[doc(hidden)]
 pub async fn read(
     shared: &Arc<Shared>,
     topology: &Arc<Topology>,
     spec: ReadSpec,
 ) -> Result<RawFound, RequestError> {
-    read_then(shared, topology, spec, true).await
+    read_as(shared, topology, spec, ReadKind::Whole).await
 }
 
 /// Reads an item that may have fewer replicas than `spec` says. Read repair would copy it to slots that later writes and
 /// deletes do not reach.
-#[boxed]
 #[doc(hidden)]
 pub async fn read_without_repair(
     shared: &Arc<Shared>,
     topology: &Arc<Topology>,
     spec: ReadSpec,
 ) -> Result<RawFound, RequestError> {
-    read_then(shared, topology, spec, false).await
+    read_as(shared, topology, spec, ReadKind::WithoutRepair).await
 }
 
-async fn read_then(
+#[boxed]
+pub(super) async fn read_as(
     shared: &Arc<Shared>,
     topology: &Arc<Topology>,
     mut spec: ReadSpec,
-    may_repair: bool,
+    kind: ReadKind,
 ) -> Result<RawFound, RequestError> {
     spec.service = former::in_use(&shared.master.services, topology, spec.service);
     shared.overload.read_hedges.earn(1);
-    let repair = if may_repair { Repair::draw(shared) } else { Repair::Never };
+    let repair = if kind == ReadKind::WithoutRepair { Repair::Never } else { Repair::draw(shared) };
     let reach = shared.reach(shared.master.services[spec.service].code);
     let fast =
         if repair == Repair::AllOwners { None } else { FastRead::begin(shared, topology, &spec, &reach) };
@@ -143,7 +153,7 @@ async fn read_then(
     }
     shared.metrics.full_reads.increment(1);
     // Boxed, so that it does not enlarge the future of every read.
-    Box::pin(read_with_tally(shared, topology.clone(), (spec, reach, fast), repair)).await
+    Box::pin(read_with_tally(shared, topology.clone(), (spec, reach, fast), repair, kind)).await
 }
 
 async fn read_with_tally(
@@ -151,12 +161,14 @@ async fn read_with_tally(
     mut topology: Arc<Topology>,
     (spec, reach, fast): (ReadSpec, Reach, Option<FastRead>),
     repair: Repair,
+    kind: ReadKind,
 ) -> Result<RawFound, RequestError> {
     let mut reading = Reading::with_reach(shared, &topology, spec, reach)?;
     if let Some(fast) = fast {
         fast.hand_over(&mut reading);
     }
 
+    let mut may_outline = kind == ReadKind::Outline;
     let mut lost_until = None;
     let found = loop {
         let found = reading.run().await;
@@ -164,7 +176,11 @@ async fn read_with_tally(
             // Waiting for more memory while holding some could deadlock.
             let spec = reading.spec.clone();
             drop(reading);
-            let allowance = ReadAllowance::for_row(shared, row_bytes, spec.deadline).await?;
+            let allowance = match may_outline {
+                true => ReadAllowance::for_outline(row_bytes)?,
+                false => ReadAllowance::for_row(shared, row_bytes, spec.deadline).await?,
+            };
+            may_outline = false;
             reading = Reading { allowance, ..Reading::new(shared, &topology, spec)? };
             continue;
         }
@@ -195,6 +211,8 @@ async fn read_with_tally(
     };
 
     let has_waited = reading.allowance.has_waited;
+    // An outline must never be stored.
+    let repair = if reading.allowance.outlined_bytes.is_some() { Repair::Never } else { repair };
     reading.repair_in_background(repair);
     match found {
         // The replicas are not to blame, and a caller must not act as if they were unavailable.
@@ -393,7 +411,13 @@ impl Reading {
 
     fn found(&self, achieved: Achieved) -> RawFound {
         let (item, digest) = self.merged.clone().unzip();
-        RawFound { item, digest, service: self.spec.service, achieved }
+        RawFound {
+            item,
+            digest,
+            service: self.spec.service,
+            achieved,
+            outlined_bytes: self.allowance.outlined_bytes,
+        }
     }
 
     /// Asks the fewest replicas that can meet the quorum. Prefers owners, then nodes that are not catching up, then by
@@ -432,6 +456,7 @@ impl Reading {
 
     /// Fetches from `node` as the owner of `slots`. With no slots, the node returns whatever it holds.
     fn send_fetch(&self, node: NodeId, slots: u16, flags: u8, reply: ReplyTo) {
+        let flags = flags | self.allowance.outlined_bytes.map_or(0, |_| flags::OUTLINE);
         let message = self.spec.fetch(&self.shared, self.list.ver(), slots, flags, self.allowance.limit);
         self.shared.send(node, self.spec.service, message, reply);
     }
@@ -578,10 +603,20 @@ impl Reading {
         let bad = |what: &str| Failure::because(FailureCode::BadRequest, what);
         let lack = fetch::take_lack(&mut body)?;
         let kind = body.try_get_u8().map_err(|_| bad("an empty answer to a fetch"))?;
-        let in_gap = matches!(kind, fetch::ABSENT_IN_GAP | fetch::ITEM_IN_GAP | fetch::DIGEST_IN_GAP);
+        let in_gap = matches!(
+            kind,
+            fetch::ABSENT_IN_GAP | fetch::ITEM_IN_GAP | fetch::OUTLINE_IN_GAP | fetch::DIGEST_IN_GAP
+        );
         let (state, was_due) = match kind {
             fetch::ABSENT | fetch::ABSENT_IN_GAP => (ReplicaState::Absent, true),
-            fetch::ITEM | fetch::ITEM_IN_GAP => (ReplicaState::Holds(self.merge(body)?), true),
+            // Release 0.1.6 knows no outlines.
+            fetch::ITEM | fetch::ITEM_IN_GAP if self.allowance.outlined_bytes.is_some() => {
+                let outline = self.shared.master.services[self.spec.service].outline.and_then(|of| of(&body));
+                (ReplicaState::Holds(self.merge(outline.ok_or(Failure::new(FailureCode::Corrupt))?)?), true)
+            }
+            fetch::ITEM | fetch::ITEM_IN_GAP | fetch::OUTLINE | fetch::OUTLINE_IN_GAP => {
+                (ReplicaState::Holds(self.merge(body)?), true)
+            }
             fetch::DIGEST | fetch::DIGEST_IN_GAP if body.len() == 8 => {
                 (ReplicaState::Holds(Digest(body.get_u64_le())), false)
             }

@@ -39,7 +39,7 @@ use crate::{
         fence::{Fence, newer_ver},
         lane::job::{Early, Executed, ExecutionResult, Job, Op, Run},
         load::hot_keys::Access,
-        master::{absorb_body, core_message},
+        master::core_message,
         row_memory::{JobMemory, needed_bytes},
         schema::former,
     },
@@ -282,10 +282,11 @@ struct QuorumWrite {
     tally: Tally,
     sent: SmallVec<[Sent; 4]>,
     item: Bytes,
-    body: Bytes,
+    /// Whether the message has run, and `item` is its result.
+    has_item: bool,
     /// The memory for a large item, until the client has its reply.
     charge: Option<RowCharge>,
-    /// The deltas that are offered to each replica before `body`.
+    /// The deltas that are offered to each replica before `item`.
     deltas: Option<Bytes>,
     failures: Vec<(NodeId, Failure)>,
     /// A newer partition version than that of `list`, and the node that reported it.
@@ -341,7 +342,7 @@ impl QuorumWrite {
             tally,
             sent: SmallVec::new(),
             item: Bytes::new(),
-            body: Bytes::new(),
+            has_item: false,
             charge: None,
             deltas: None,
             failures: Vec::new(),
@@ -409,9 +410,8 @@ impl QuorumWrite {
         if let Some(trace) = &self.trace {
             trace.replicated();
         }
-        self.body = absorb_body(self.spec.quorum.n, &item);
-        // The body has a copy of the item, which is worth sharing if it is large.
-        self.item = if charge.is_some() { self.body.slice(self.body.len() - item.len()..) } else { item };
+        self.item = item;
+        self.has_item = true;
         self.charge = charge;
 
         offer_to_links(&self.shared, &self.spec, &self.item);
@@ -435,11 +435,11 @@ impl QuorumWrite {
             request_id: self.spec.request_id,
             ..self.shared.head(self.spec.service, core_message::ABSORB)
         };
-        let (key, body) = (self.spec.at.key.clone(), self.body.clone());
-        let message = Outgoing { head, key, body, deadline: self.spec.deadline };
+        let WriteSpec { service, quorum: Quorum { n, .. }, deadline, .. } = self.spec;
+        let item = Outgoing { head, key: self.spec.at.key.clone(), body: self.item.clone(), deadline };
         match self.deltas.clone() {
-            Some(interval) => deltas::send(&self.shared, node, self.spec.service, interval, message, reply),
-            None => self.shared.send(node, self.spec.service, message, reply),
+            Some(interval) => deltas::send(&self.shared, node, service, interval, (n, item), reply),
+            None => self.shared.send_item(node, service, n, item, reply),
         }
     }
 
@@ -539,11 +539,11 @@ impl QuorumWrite {
     fn follow_layout(&mut self) {
         let services = &self.shared.master.services;
         let now = former::in_use(services, &self.topology, self.spec.service);
-        if now == self.spec.service || self.body.is_empty() {
+        if now == self.spec.service || !self.has_item {
             return;
         }
         if let Some(item) = services[self.spec.service].today(&self.item) {
-            (self.spec.service, self.body) = (now, absorb_body(self.spec.quorum.n, &item));
+            self.spec.service = now;
             self.item = item;
         }
     }

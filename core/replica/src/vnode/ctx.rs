@@ -358,10 +358,10 @@ pub(crate) fn merge<V: State>(held: &Bytes, incoming: &Bytes) -> Result<Absorbed
     let Ok(held) = Msg::<V::Item>::from_bytes(held.clone()) else {
         return Ok(Absorbed::Changed(incoming.bytes().clone()));
     };
-    Ok(match V::merge(&held, &incoming) {
+    Ok(match V::merge_encoded(&held, &incoming) {
         Merged::Held => Absorbed::Unchanged,
         Merged::Incoming => Absorbed::Changed(incoming.bytes().clone()),
-        Merged::Both(item) => Absorbed::Changed(item.encode()),
+        Merged::Both(item) => Absorbed::Changed(item.bytes().clone()),
     })
 }
 

@@ -35,12 +35,16 @@ pub(crate) const DIGEST_IN_GAP: u8 = 4;
 pub(crate) const ABSENT_IN_GAP: u8 = 5;
 /// A staleness report precedes the response. See [`with_lack`].
 pub(crate) const LACKING: u8 = 6;
+pub(crate) const OUTLINE: u8 = 7;
+pub(crate) const OUTLINE_IN_GAP: u8 = 8;
 
 /// The options of a fetch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FetchOptions {
     /// Return only the digest.
     pub(crate) digest: bool,
+    /// Return the outline in place of the item.
+    pub(crate) outline: bool,
     /// The node is addressed as an owner. Otherwise it returns whatever it holds.
     pub(crate) as_owner: bool,
     /// The requester understands staleness reports and lost ranges. Earlier releases get a failure for a key that is
@@ -51,7 +55,12 @@ pub struct FetchOptions {
 impl FetchOptions {
     pub(crate) fn of(head: &Head) -> Self {
         let has = |flag: u8| head.flags & flag != 0;
-        Self { digest: has(flags::DIGEST), as_owner: head.slots != 0, heedful: has(flags::HEEDFUL) }
+        Self {
+            digest: has(flags::DIGEST),
+            outline: has(flags::OUTLINE),
+            as_owner: head.slots != 0,
+            heedful: has(flags::HEEDFUL),
+        }
     }
 }
 
@@ -184,7 +193,7 @@ pub(crate) fn look_up(
     Some(if bytes > bytes_max { Err(bytes) } else { Ok((row, is_trusted)) })
 }
 
-/// Encodes a response: [`ABSENT`], [`ITEM`] and the item, or [`DIGEST`] and the digest, or their variants for a lost
+/// Encodes a response: [`ABSENT`], [`ITEM`] and the item, [`OUTLINE`] and its outline, or [`DIGEST`] and the digest, or their variants for a lost
 /// range.
 pub(crate) fn answer(
     service: &ErasedService,
@@ -202,6 +211,12 @@ pub(crate) fn answer(
             out.put_u8(if in_gap { DIGEST_IN_GAP } else { DIGEST });
             out.put_u64_le(digest.0);
             Ok(out.freeze())
+        }
+        Content::Row(Row { body: Body::Item(item), .. }) if wanted.outline => {
+            let outline = service.outline.and_then(|outline| outline(item));
+            let small = outline.filter(|outline| outline.len() <= RowBudget::SMALL_BYTES);
+            let outline = small.ok_or_else(|| too_large(row.stored.map_or(item.len(), Bytes::len)))?;
+            Ok([&[if in_gap { OUTLINE_IN_GAP } else { OUTLINE }], &outline[..]].concat().into())
         }
         Content::Row(Row { body: Body::Item(item), .. }) => {
             let mut out = BytesMut::with_capacity(1 + item.len());

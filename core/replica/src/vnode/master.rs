@@ -17,10 +17,7 @@ use super::{
         job::{Job, Op},
         mailbox::Mailbox,
     },
-    load::{
-        demand::Demand,
-        hot_keys::{Access, TrafficCounter},
-    },
+    load::hot_keys::{Access, TrafficCounter},
     marks::Marks,
     notify::{audience::WatchRegistry, followers::Followers},
     oversized::OversizedRows,
@@ -41,6 +38,7 @@ use crate::{
     topology::Topology,
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use rondel_env::Demand;
 use rondel_proto::{
     Msg, Wire,
     frame::{Head, flags},

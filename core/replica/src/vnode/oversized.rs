@@ -101,7 +101,8 @@ impl VnodeMaster {
     pub(crate) fn check_size(&self, service: usize, partition: Partition, at: &RowKey, bytes: usize) -> bool {
         let oversized = self.oversized();
         if oversized.is_oversized(bytes) && !oversized.rows.lock().contains_key(at) {
-            let read = Op::Fetch(FetchOptions { digest: true, as_owner: false, heedful: false });
+            let read =
+                Op::Fetch(FetchOptions { digest: true, outline: false, as_owner: false, heedful: false });
             let deadline = self.now() + DEADLINE_MAX;
             self.submit(Job::local((service, partition, at.clone()), read, deadline, ReplyTo::new(drop)));
         }

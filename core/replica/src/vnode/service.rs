@@ -176,6 +176,8 @@ pub struct ErasedService {
     /// Whether bytes are an item of the service.
     pub check: Arc<CheckFn>,
     pub digest: Arc<DigestFn>,
+    /// See `State::OUTLINE`. Returns `None` if the item does not decode.
+    pub(crate) outline: Option<fn(&Bytes) -> Option<Bytes>>,
     pub(crate) has_request: Arc<HasRequestFn>,
     pub(crate) issued: Arc<IssuedFn>,
     pub layouts: ItemLayouts,
@@ -265,6 +267,8 @@ impl ErasedService {
             deltas,
             check: Arc::new(|item| V::Item::check(item)),
             digest: Arc::new(|key, item| Ok(V::digest(key, &Msg::from_bytes(item.clone())?))),
+            outline: V::OUTLINE
+                .and(Some(|item| Some(V::OUTLINE?(&Msg::from_bytes(item.clone()).ok()?).encode()))),
             has_request: Arc::new(|item, id| {
                 Msg::from_bytes(item.clone()).is_ok_and(|item| V::has_request(&item, id))
             }),

@@ -64,6 +64,8 @@ pub enum StoredItem<I: Wire> {
     Unreadable,
 }
 
+type OutlineFn<I> = fn(&Msg<I>) -> I;
+
 /// The replicated state of a vnode. Core stores one item per key, and moves, compares and repairs the replicas. The
 /// application defines how two items of a key merge.
 ///
@@ -81,6 +83,10 @@ pub trait State: Send + 'static {
     #[doc(hidden)]
     const IS_STATELESS: bool = false;
 
+    /// Returns an item without its large parts. Outlines **must** merge as their items do, and have their digests.
+    #[doc(hidden)]
+    const OUTLINE: Option<OutlineFn<Self::Item>> = None;
+
     /// Merges two items of one key.
     ///
     /// **Must** be a pure function that is
@@ -90,6 +96,16 @@ pub trait State: Send + 'static {
     ///
     /// `testing::check_state_laws` checks these laws.
     fn merge(held: &Msg<Self::Item>, incoming: &Msg<Self::Item>) -> Merged<Self::Item>;
+
+    /// As [`State::merge`], with an encoded result. An override can spare large items a decoded copy.
+    #[doc(hidden)]
+    fn merge_encoded(held: &Msg<Self::Item>, incoming: &Msg<Self::Item>) -> Merged<Msg<Self::Item>> {
+        match Self::merge(held, incoming) {
+            Merged::Held => Merged::Held,
+            Merged::Incoming => Merged::Incoming,
+            Merged::Both(item) => Merged::Both(Msg::new(&item)),
+        }
+    }
 
     /// Returns a hash of the item's logical content. Replicas compare digests instead of whole items.
     ///

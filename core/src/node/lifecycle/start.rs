@@ -445,8 +445,10 @@ impl Builder {
         }
         let clock = Arc::new(NodeClock::new(data.clock_bound().max(data.alive_at_open()), env.unix_ms()));
         let (door, hello) = (Arc::new(Door::default()), hello_of(&data, &services, format_max));
-        let transport = listen(&env, &config, &data, &hello, &door, false)?;
-        let bulk = listen(&env.bulk(), &config, &data, &hello, &door, true)?;
+        let transport = listen(&env, &config, &data, &hello, &door, row_memory_bytes, false)?;
+        let bulk = listen(&env.bulk(), &config, &data, &hello, &door, row_memory_bytes, true)?;
+        // Further frames would only wait for the memory of the replicas, while their senders keep them too.
+        bulk.limit_credit(row_memory_bytes / 8);
         transport.limit_frames(frame_bytes_max);
         bulk.limit_frames(frame_bytes_max);
         let me = Occupant { node: data.node(), store: data.store() };
@@ -622,6 +624,7 @@ fn listen(
     data: &DataDir,
     hello: &Hello,
     door: &Arc<Door>,
+    row_memory_bytes: usize,
     bulk: bool,
 ) -> Result<Transport, StartError> {
     let certificate = data.certificate();
@@ -635,6 +638,8 @@ fn listen(
     };
     let listen = if bulk { config.bulk_listen } else { config.listen };
     let mut settings = TransportConfig::new(listen);
+    // The largest item must still fit into the queues to two replicas.
+    settings.node_bytes_max = row_memory_bytes.clamp(settings.node_bytes_max / 2, settings.node_bytes_max);
     if bulk {
         settings.class = "bulk";
     }

@@ -41,7 +41,9 @@ use std::{
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Maximum bytes that one caller's unanswered requests may hold. Any one frame fits, unless it is [long](super::long).
-const CREDIT_BYTES: usize = FRAME_BYTES_MAX + (1 << 20);
+pub(super) const CREDIT_BYTES: usize = FRAME_BYTES_MAX + SPARE_CREDIT_BYTES;
+/// What the largest frame leaves of that. Otherwise it would wait for the end of long polls.
+pub(super) const SPARE_CREDIT_BYTES: usize = 1 << 20;
 /// A separate limit for the control stream, so that requests never block control messages.
 const CONTROL_CREDIT_BYTES: usize = 4 << 20;
 /// Overhead charged for each request, in addition to its bytes.
@@ -86,6 +88,8 @@ pub(super) struct Caller {
     member: AtomicBool,
     dismissed: AtomicBool,
     credit: Semaphore,
+    /// All of `credit`.
+    credit_bytes: usize,
     control_credit: Semaphore,
     budget: Arc<Budget>,
     long_turn: LongTurn,
@@ -225,6 +229,7 @@ impl Caller {
             addr: connection.remote_address(),
             standing,
         };
+        let credit_bytes = shared.caller_credit_bytes.load(Ordering::Relaxed);
         let caller = Arc::new_cyclic(|caller: &Weak<Self>| Self {
             id: shared.next_id(),
             info,
@@ -237,7 +242,8 @@ impl Caller {
             common: CommonMessages::of(ours, theirs),
             member: AtomicBool::new(standing == Standing::Member),
             dismissed: AtomicBool::new(false),
-            credit: Semaphore::new(CREDIT_BYTES),
+            credit: Semaphore::new(credit_bytes),
+            credit_bytes,
             control_credit: Semaphore::new(CONTROL_CREDIT_BYTES),
             budget: Budget::part_of(&shared.replies_queued, REPLY_BYTES_MAX),
             long_turn: LongTurn::default(),
@@ -275,7 +281,7 @@ impl Caller {
 
     /// Whether every request has been answered and QUIC has taken all replies.
     pub(super) fn quiet(&self) -> bool {
-        self.credit.available_permits() == CREDIT_BYTES
+        self.credit.available_permits() == self.credit_bytes
             && self.control_credit.available_permits() == CONTROL_CREDIT_BYTES
     }
 
@@ -326,7 +332,7 @@ impl Caller {
     /// Whether the connection is open, and a request holds credit: it does until its reply has been sent.
     fn owes_replies(&self) -> bool {
         let free = self.credit.available_permits() + self.control_credit.available_permits();
-        free < CREDIT_BYTES + CONTROL_CREDIT_BYTES && self.connection.close_reason().is_none()
+        free < self.credit_bytes + CONTROL_CREDIT_BYTES && self.connection.close_reason().is_none()
     }
 
     async fn serve_stream(self: Arc<Self>, sender: SendStream, mut receiver: RecvStream) {
@@ -432,6 +438,7 @@ impl Caller {
 
     /// Waits for `bytes` of credit from this caller's limit and, except for control messages, from the node's.
     async fn take_credit(self: &Arc<Self>, bytes: usize, control: bool) -> Credit {
+        let bytes = if control { bytes } else { bytes.min(self.credit_bytes - SPARE_CREDIT_BYTES) };
         let cost = u32::try_from(bytes + REQUEST_COST_BYTES).unwrap_or(u32::MAX);
         let own = if control { &self.control_credit } else { &self.credit };
         own.acquire_many(cost).await.expect("never closed").forget();

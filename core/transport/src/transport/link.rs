@@ -81,12 +81,31 @@ pub(super) enum Class {
     Control,
 }
 
+/// The body of a request.
+pub(super) struct RequestBody {
+    /// Precedes `bytes` on the wire.
+    pub(super) prefix: Option<u8>,
+    pub(super) bytes: Bytes,
+}
+
+impl RequestBody {
+    fn len(&self) -> usize {
+        usize::from(self.prefix.is_some()) + self.bytes.len()
+    }
+}
+
+impl From<Bytes> for RequestBody {
+    fn from(bytes: Bytes) -> Self {
+        Self { prefix: None, bytes }
+    }
+}
+
 /// A request in a queue.
 struct Ask {
     correlation: u64,
     head: Head,
     key: SmallVec<[u8; 64]>,
-    body: Bytes,
+    body: RequestBody,
     deadline: Instant,
     _held: Reservation,
 }
@@ -156,7 +175,7 @@ impl Link {
         class: Class,
         head: Head,
         key: &[u8],
-        body: Bytes,
+        body: RequestBody,
         reply: ReplyTo,
     ) -> Option<Instant> {
         let frame_bytes = REQUEST_BYTES + key.len() + body.len();
@@ -341,13 +360,14 @@ impl Link {
         if left == 0 {
             return false; // The sweep answers it.
         }
-        if self.up.get().is_some_and(|up| !up.common.admits(&ask.head, &ask.body)) {
+        if self.up.get().is_some_and(|up| !up.common.admits(&ask.head, &ask.body.bytes)) {
             self.answer(ask.correlation, Err(unsupported()));
             return false;
         }
         let head = Head { deadline_us: u32::try_from(left).unwrap_or(u32::MAX), ..ask.head };
         put_request_head(out.gather(), ask.correlation, &head, &ask.key, ask.body.len());
-        out.body(&ask.body);
+        out.gather().extend_from_slice(ask.body.prefix.as_slice());
+        out.body(&ask.body.bytes);
         true
     }
 }

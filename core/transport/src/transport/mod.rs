@@ -277,7 +277,27 @@ impl Transport {
     /// * `Unsupported` if the peer has another schema for the message.
     /// * `NoRoom` if the request exceeds the longest frame that the peer receives.
     pub fn request(&self, to: NodeId, head: Head, key: &[u8], body: Bytes, reply: ReplyTo) {
-        self.0.shared.ask(Class::Request, to, head, key, body, reply);
+        self.0.shared.ask(Class::Request, to, head, key, body.into(), reply);
+    }
+
+    /// Like [`Transport::request`], for a body of `prefix` and then `bytes`. The caller need not copy them together.
+    #[doc(hidden)]
+    pub fn request_prefixed(
+        &self,
+        to: NodeId,
+        head: Head,
+        key: &[u8],
+        (prefix, bytes): (Option<u8>, Bytes),
+        reply: ReplyTo,
+    ) {
+        self.0.shared.ask(Class::Request, to, head, key, link::RequestBody { prefix, bytes }, reply);
+    }
+
+    /// Lowers the bytes that the unanswered requests of each later connection may hold. A larger request arrives alone.
+    #[doc(hidden)]
+    pub fn limit_credit(&self, bytes_max: usize) {
+        let credit_bytes = bytes_max.saturating_add(caller::SPARE_CREDIT_BYTES);
+        self.0.shared.caller_credit_bytes.fetch_min(credit_bytes, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// Lowers the length of the longest frame, so that a test can exceed it cheaply.
@@ -289,7 +309,7 @@ impl Transport {
     /// Like [`Transport::request`], on the control stream, which other requests can't block. It is for the failure
     /// detector, gossip and consensus.
     pub fn control(&self, to: NodeId, head: Head, key: &[u8], body: Bytes, reply: ReplyTo) {
-        self.0.shared.ask(Class::Control, to, head, key, body, reply);
+        self.0.shared.ask(Class::Control, to, head, key, body.into(), reply);
     }
 
     /// Fails all pending requests to a peer that has been marked down, with `Disconnected`. The next request

@@ -6,7 +6,7 @@ use super::{
     caller::{self, Caller},
     close,
     formats::MemberFormats,
-    link::{Class, Link, Target},
+    link::{Class, Link, RequestBody, Target},
     long::{self, LongFrames},
     mtu_probe,
     peers::{Peers, Refusal, check_release, not_a_member, same_lineage},
@@ -21,7 +21,6 @@ use crate::{
     env::{BudgetLimits, Env, RetryBudget},
     reply::{Failure, FailureCode, ReplyTo},
 };
-use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use quinn::{AsyncUdpSocket, Endpoint};
 use rondel_proto::{
@@ -75,6 +74,8 @@ pub(super) struct Shared {
     pub(super) queued: Arc<Budget>,
     pub(super) replies_queued: Arc<Budget>,
     pub(super) request_credit: Semaphore,
+    /// The part of `request_credit` that a new caller may hold.
+    pub(super) caller_credit_bytes: AtomicUsize,
     pub(super) reply_credit: Semaphore,
     /// A reply from a non-member may hold its credit for an hour, so it must not take that of the members.
     pub(super) visit_reply_credit: Semaphore,
@@ -110,6 +111,7 @@ impl Shared {
             queued: Budget::new(config.node_bytes_max),
             replies_queued: Budget::new(config.node_bytes_max),
             request_credit: Semaphore::new(credit_bytes),
+            caller_credit_bytes: AtomicUsize::new(super::caller::CREDIT_BYTES),
             reply_credit: Semaphore::new(credit_bytes),
             visit_reply_credit: Semaphore::new(credit_bytes),
             long: Arc::new(LongFrames::new()),
@@ -286,7 +288,7 @@ impl Shared {
         to: NodeId,
         head: Head,
         key: &[u8],
-        body: Bytes,
+        body: RequestBody,
         reply: ReplyTo,
     ) {
         if self.closing() {
@@ -309,7 +311,7 @@ impl Shared {
         class: Class,
         head: Head,
         key: &[u8],
-        body: Bytes,
+        body: RequestBody,
         reply: ReplyTo,
     ) {
         if let Some(deadline) = link.ask(class, head, key, body, reply) {

@@ -38,7 +38,7 @@ impl Visit {
     /// Sends a request, and waits for its answer.
     pub async fn ask(&self, head: Head, key: &[u8], body: Bytes) -> Outcome {
         let (reply, answer) = ReplyTo::channel();
-        self.shared.ask_link(&self.link, Class::Request, head, key, body, reply);
+        self.shared.ask_link(&self.link, Class::Request, head, key, body.into(), reply);
         answer.await
     }
 }

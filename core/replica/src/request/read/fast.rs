@@ -83,7 +83,13 @@ impl FastRead {
         }
         let need = spec.quorum.need;
         let achieved = Achieved { slots: need, nodes: need, owners: need };
-        Some(RawFound { item: Some(item), digest: Some(digest), service: spec.service, achieved })
+        Some(RawFound {
+            item: Some(item),
+            digest: Some(digest),
+            service: spec.service,
+            achieved,
+            outlined_bytes: None,
+        })
     }
 
     /// Passes the requests and responses to a new `reading` of the same topology and peer statuses.

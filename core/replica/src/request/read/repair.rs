@@ -47,7 +47,9 @@ impl Reading {
         let complete = repair == Repair::AllOwners;
         let waiting = self.asked.iter().any(|asked| asked.state == ReplicaState::Waiting);
         let disagree = self.stale_owners().next().is_some();
-        let anything_to_do = complete || disagree || (waiting && self.merged.is_some());
+        // A large item is not worth its memory unless a replica is known to lack it.
+        let may_disagree = !self.allowance.is_charged() && (complete || (waiting && self.merged.is_some()));
+        let anything_to_do = disagree || may_disagree;
         if repair == Repair::Never || !anything_to_do {
             return;
         }

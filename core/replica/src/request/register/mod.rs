@@ -165,7 +165,13 @@ pub(super) async fn read_raw(shared: &Arc<Shared>, target: &Target) -> Result<Ra
     let item = read(shared, target).await.map_err(RegisterError::into_request_error)?;
     let digest = item.as_ref().map(|item| Digest(item.ballot.digest(&target.at.key)));
     let item = item.map(|item| item.encode());
-    Ok(RawFound { item, digest, service: target.service, achieved: Achieved::default() })
+    Ok(RawFound {
+        item,
+        digest,
+        service: target.service,
+        achieved: Achieved::default(),
+        outlined_bytes: None,
+    })
 }
 
 /// Runs an operation on the register's coordinator, and returns its encoded reply.

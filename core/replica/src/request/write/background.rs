@@ -51,7 +51,7 @@ impl QuorumWrite {
         while let Some(answer) = self.answers.pop() {
             self.take_late(answer);
         }
-        if self.body.is_empty() || self.is_over() {
+        if !self.has_item || self.is_over() {
             return;
         }
         let late = Late::new(&self.shared, self.spec.at.position, self.not_there());

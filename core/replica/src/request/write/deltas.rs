@@ -10,13 +10,13 @@ use parking_lot::Mutex;
 use rondel_proto::{frame::Head, id::NodeId};
 use std::sync::Arc;
 
-/// Sends `interval` in place of the message `whole`. `reply` gets the outcome of the last of the two that is sent.
+/// Sends `interval` in place of the item `whole`. `reply` gets the outcome of the last of the two that is sent.
 pub(super) fn send(
     shared: &Arc<Shared>,
     to: NodeId,
     service: usize,
     interval: Bytes,
-    whole: Outgoing,
+    (n, whole): (u8, Outgoing),
     mut reply: ReplyTo,
 ) {
     let head = Head { message: core_message::DELTAS, ..whole.head };
@@ -29,7 +29,7 @@ pub(super) fn send(
             sender.metrics.deltas_missed.increment(1);
             // This callback runs inside the transport.
             sender.env.clone().spawn("send-whole", async move {
-                sender.send(to, service, whole, reply.or_accepted(whole_accepted));
+                sender.send_item(to, service, n, whole, reply.or_accepted(whole_accepted));
             });
         }
         outcome => {

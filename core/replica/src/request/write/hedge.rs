@@ -40,7 +40,7 @@ impl QuorumWrite {
         let needed = needed && !(ask.state == AskState::Accepted && counts());
         let is_urgent = needed && ask.node != self.shared.me;
 
-        match SizeClass::of(&self.body) {
+        match SizeClass::of(&self.item) {
             SizeClass::Small => {
                 // The fallback of a node that is known to be slow must answer before a forwarding node gives up.
                 let overdue = if self.reach.demoted(ask.node) { PATIENCE / 2 } else { PATIENCE };
@@ -48,7 +48,7 @@ impl QuorumWrite {
             }
             SizeClass::Large => {
                 let delay =
-                    self.shared.score_of(ask.node, SizeClass::Large).large_hedge_delay(self.body.len());
+                    self.shared.score_of(ask.node, SizeClass::Large).large_hedge_delay(self.item.len());
                 if is_urgent { delay } else { delay.max(PATIENCE) }
             }
         }
@@ -77,7 +77,7 @@ impl QuorumWrite {
 
         let node = self.tally.ask(ask).node;
         if node != self.shared.me && self.overdue.iter().all(|(counted, _)| *counted != index) {
-            let copy = self.shared.overload.backlogs.add(node, SizeClass::of(&self.body), self.weight());
+            let copy = self.shared.overload.backlogs.add(node, SizeClass::of(&self.item), self.weight());
             self.overdue.push((index, copy));
         }
 
@@ -140,7 +140,7 @@ impl QuorumWrite {
 
         // A fallback that answers promptly shows that only the owner is slow.
         let Sent { at, is_refundable, .. } = self.sent[index];
-        if is_refundable && is_stored && self.shared.env.now() < at + prompt_answer_time(self.body.len()) {
+        if is_refundable && is_stored && self.shared.env.now() < at + prompt_answer_time(self.item.len()) {
             self.shared.overload.write_hedges.refund(self.weight());
         }
     }
@@ -148,7 +148,7 @@ impl QuorumWrite {
     /// Gives the slots of a replica to their next fallbacks.
     pub(super) fn stand_in_for(&mut self, index: usize) {
         self.sent[index].hedged = true;
-        if self.body.is_empty() {
+        if !self.has_item {
             return;
         }
         for slot in self.slots_of(index) {
@@ -164,7 +164,7 @@ impl QuorumWrite {
     fn keep_hints(&mut self, index: usize) -> bool {
         let me = self.shared.me;
         let is_asked = self.slots_of(index).any(|slot| self.asked_for(slot).contains(&me));
-        if is_asked || self.list.entry(me).is_none() || self.body.is_empty() {
+        if is_asked || self.list.entry(me).is_none() || !self.has_item {
             return false;
         }
 
@@ -189,7 +189,7 @@ impl QuorumWrite {
     fn hint_holder(&self, fallback: NodeId, excluding: &[NodeId]) -> NodeId {
         let me = self.shared.me;
         let is_replica = |node| self.list.entry(node).is_some();
-        let is_redundant = SizeClass::of(&self.body) == SizeClass::Large && is_replica(fallback);
+        let is_redundant = SizeClass::of(&self.item) == SizeClass::Large && is_replica(fallback);
         if is_redundant && is_replica(me) && !excluding.contains(&me) { me } else { fallback }
     }
 
@@ -218,7 +218,7 @@ impl QuorumWrite {
     /// Whether an owner has a backlog, and the write can go to the others as usual. If all have one, hints would only postpone
     /// the work. The writes then wait, and so cause load shedding.
     fn is_only_behind(&self, node: NodeId) -> bool {
-        let class = SizeClass::of(&self.body);
+        let class = SizeClass::of(&self.item);
         let entries = self.list.entries();
         self.shared.overload.backlogs.has_backlog(node, class)
             && !self.spec.quorum.strict
@@ -257,6 +257,6 @@ impl QuorumWrite {
     }
 
     fn weight(&self) -> u32 {
-        weight_of(self.body.len())
+        weight_of(self.item.len())
     }
 }

@@ -320,7 +320,7 @@ impl Side {
             Some(TailedItem { base, tail }) => {
                 Row { body: Body::Item(base), ..row }.encode_with_tail(&at, notes, &tail)
             }
-            None => row.encode_with(&at, notes),
+            None => row.into_encoded(&at, notes),
         };
         self.stage(at, Some(value));
     }
@@ -491,6 +491,8 @@ impl Side {
             self.marked.clear();
             self.staged.clear();
         }
+        // An idle lane must not keep its last row.
+        self.expiring_row = None;
         while let Some((rows, bytes_max)) = self.parked.next_load() {
             let read = self.store.read_bounded(rows.clone(), bytes_max);
             let wait = self.waits.begin(WaitKind::DiskRead);

@@ -3,12 +3,15 @@
 use super::{
     Lane,
     batch::Loaded,
-    job::{Job, Op},
+    job::{Early, Executed, ExecutionResult, Job, Op},
+    key_rows::{After, KeyRows},
 };
 use crate::{
     reply::ReplyTo,
+    store::row::{Body, Row},
     vnode::row_memory::{JobMemory, too_large},
 };
+use bytes::Bytes;
 use rondel_spool::{RowCharge, RowRole};
 
 impl Lane {
@@ -62,4 +65,33 @@ pub(super) fn keep_until_reply(charge: RowCharge, mut reply: ReplyTo) -> ReplyTo
         reply.send(outcome);
     });
     keeping.or_accepted(accepted)
+}
+
+/// The result of an update, which waits for the row that takes over its item's buffer.
+pub(super) struct PostponedResult(Early, Executed);
+
+/// Passes an update's result to its coordinator, unless the new row and the other replicas can share a large item.
+pub(super) fn send_unless_large(
+    early: Early,
+    executed: ExecutionResult,
+    charge: Option<RowCharge>,
+    rows: &KeyRows,
+) -> Option<Box<PostponedResult>> {
+    let is_shared = charge.is_some() && matches!(rows.after, After::Item(_)) && rows.form.tailed.is_none();
+    match executed.map(|executed| Executed { charge, ..executed }) {
+        Ok(executed) if is_shared => {
+            return Some(Box::new(PostponedResult(early, Executed { item: None, ..executed })));
+        }
+        executed => early.send(executed),
+    }
+    None
+}
+
+impl PostponedResult {
+    /// Sends the result with the item of the staged row. Without one, the outcome would be unknown to the coordinator.
+    pub(super) fn send(self, row: Option<&Bytes>) {
+        if let Some(Ok(Row { body: Body::Item(item), .. })) = row.map(Row::decode_sound) {
+            self.0.send(Ok(Executed { item: Some(item), ..self.1 }));
+        }
+    }
 }

@@ -43,7 +43,7 @@ use context::{LaneContext, NodePhase};
 use dedup::DedupCache;
 use futures_util::StreamExt;
 use host::LaneHost;
-use job::{Executed, Job, Op};
+use job::{Job, Op};
 use key_rows::{KeyRows, Reply, Target, When};
 use mailbox::Posted;
 use open_vnodes::OpenVnodes;
@@ -343,6 +343,7 @@ impl Lane {
             all_upgraded: true,
             stamping: None,
         };
+        let mut postponed = None;
         let done = match op {
             Op::Fetch(wanted) => return reply.send(self.fetch(&family, &target, wanted)),
             Op::Register { op, .. } => self.register(&mut family, &target, *op, &mut reply),
@@ -363,7 +364,7 @@ impl Lane {
                 let failed = executed.as_ref().err().cloned();
                 // The write may meet its quorum without this node's disk, so it takes the charge along.
                 let charge = memory.charge.take();
-                early.send(executed.map(|executed| Executed { charge, ..executed }));
+                postponed = charging::send_unless_large(early, executed, charge, &family);
                 failed.map_or_else(|| Ok(Reply::written(Bytes::new(), lazy)), Err)
             }
             Op::Absorb { item, stand_in, lazy, is_repair } => {
@@ -393,6 +394,9 @@ impl Lane {
             Ok(Reply { body, when }) => {
                 let side = self.side(service.storage);
                 family.commit(&target, side, &context);
+                if let Some(postponed) = postponed {
+                    postponed.send(side.staged.get(&at).and_then(Option::as_ref));
+                }
                 match (when, memory.charge) {
                     (When::Now, _) => reply.send(Ok(body)),
                     (_, None) => side.answer(reply, Ok(body), when == When::Lazy),

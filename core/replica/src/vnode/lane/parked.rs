@@ -182,7 +182,7 @@ mod tests {
     }
 
     fn fetch(digest: bool) -> Op {
-        Op::Fetch(FetchOptions { digest, as_owner: true, heedful: true })
+        Op::Fetch(FetchOptions { digest, outline: false, as_owner: true, heedful: true })
     }
 
     #[tokio::test]

@@ -79,6 +79,7 @@ impl ErasedService {
                 Some(digest) => digest(key, item).ok_or_else(|| bad("an item")),
                 None => Ok(Digest::of(&[key, item])),
             }),
+            outline: None,
             has_request: with!(|of, up, item, id| up(item).is_some_and(|item| (of.has_request)(&item, id))),
             issued: with!(|of, up, item, actor| up(item).map_or(0, |item| (of.issued)(&item, actor))),
             layouts,

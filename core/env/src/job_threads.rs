@@ -1,6 +1,6 @@
 //! The threads that run stages and other long computations, so that those never delay a lane or the runtime.
 
-use crate::env::{BoxFuture, Env};
+use crate::{BoxFuture, Env};
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use std::{
     fmt,

@@ -10,8 +10,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Below this rate, requests rarely overlap with background work.
 const REQUESTS_PER_S_MIN: f64 = 50.0;
 
+/// The recent rate of the requests that clients wait for.
 #[derive(Debug, Default)]
-pub(crate) struct Demand {
+pub struct Demand {
     requests: AtomicU64,
     looked: Mutex<Option<Look>>,
 }
@@ -25,12 +26,12 @@ struct Look {
 
 impl Demand {
     /// Counts a request that a client is waiting for.
-    pub(crate) fn note(&self) {
+    pub fn note(&self) {
         self.requests.fetch_add(1, Relaxed);
     }
 
     /// Returns whether the recent request rate is high. The first call returns `true`.
-    pub(crate) fn is_high(&self, now: Instant) -> bool {
+    pub fn is_high(&self, now: Instant) -> bool {
         let requests = self.requests.load(Relaxed);
         let mut looked = self.looked.lock();
         let since = |look: &Look| now.saturating_duration_since(look.at);
@@ -52,7 +53,7 @@ mod tests {
     #[test]
     fn many_requests_are_a_high_demand_until_they_end() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-        let start = runtime.block_on(async { crate::env::Env::production().now() });
+        let start = runtime.block_on(async { crate::Env::production().now() });
         let (demand, after) = (Demand::default(), |ms| start + Duration::from_millis(ms));
         assert!(demand.is_high(start));
         assert!(!demand.is_high(after(100)));
