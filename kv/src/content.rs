@@ -1,6 +1,6 @@
 //! Object content: a value and its metadata.
 
-use rondel_core::wire;
+use rondel_core::{proto::Wire, wire};
 
 /// One value with its metadata: what a client writes, and what a reader gets of each sibling.
 ///
@@ -87,8 +87,13 @@ impl Content {
     /// The first 16 bytes of a BLAKE3 hash over all fields, each prefixed with its length. It is independent of the
     /// encoding and must never change.
     pub(crate) fn hash(&self) -> [u8; 16] {
+        self.hash_with(&self.value)
+    }
+
+    /// Returns the hash that this content would have with another value.
+    pub(crate) fn hash_with(&self, value: &[u8]) -> [u8; 16] {
         let mut hasher = Fields::default();
-        hasher.bytes(&self.value);
+        hasher.bytes(value);
         for field in [&self.content_type, &self.charset, &self.content_encoding] {
             hasher.optional(field.as_deref());
         }
@@ -109,6 +114,23 @@ impl Content {
         hasher.number(self.expires_at_ms.unwrap_or(u64::MAX));
         hasher.number(u64::from(self.tombstone));
         hasher.finish()
+    }
+}
+
+impl ArchivedContent {
+    /// Decodes all but the value, which may be large.
+    pub(crate) fn decode_head(&self) -> Content {
+        Content {
+            value: Vec::new(),
+            content_type: Wire::decode(&self.content_type),
+            charset: Wire::decode(&self.charset),
+            content_encoding: Wire::decode(&self.content_encoding),
+            user_metadata: Wire::decode(&self.user_metadata),
+            indexes: Wire::decode(&self.indexes),
+            links: Wire::decode(&self.links),
+            expires_at_ms: Wire::decode(&self.expires_at_ms),
+            tombstone: self.tombstone,
+        }
     }
 }
 

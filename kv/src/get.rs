@@ -5,6 +5,7 @@ use crate::{
     context::Context,
     error::GetError,
     object::{self, Object, Sibling},
+    outline,
     view::ObjectView,
 };
 use bytes::Bytes;
@@ -104,6 +105,8 @@ impl Fetched {
 /// A stored object, with the properties and time that determine how it reads.
 pub(crate) struct Read {
     object: Option<Msg<Object>>,
+    /// Whether the object is only an [outline], which a read of a head may return.
+    pub(crate) is_outline: bool,
     props: Arc<Props>,
     now_ms: u64,
 }
@@ -148,6 +151,45 @@ impl Client {
         Ok(self.read_row(&row, props, least_n_val, &options).await?.fetched(options.head))
     }
 
+    /// As [`Client::get`], but returns `None` in place of the result for a large object. The bucket must not be consistent.
+    ///
+    /// # Errors
+    /// As [`Client::get`].
+    #[doc(hidden)]
+    pub async fn get_if_small(
+        &self,
+        bucket: &Bucket,
+        key: &[u8],
+        options: GetOptions,
+    ) -> Result<Option<Option<Fetched>>, GetError> {
+        let read = self.read(bucket, key, &GetOptions { head: true, ..options }).await?;
+        Ok((!read.is_outline).then(|| read.fetched(false)))
+    }
+
+    /// Reads an object without its values, and returns the length of each sibling's value. The bucket must not be consistent.
+    ///
+    /// # Errors
+    /// As [`Client::get`].
+    #[doc(hidden)]
+    pub async fn head(
+        &self,
+        bucket: &Bucket,
+        key: &[u8],
+        options: GetOptions,
+    ) -> Result<Option<(Fetched, Vec<u64>)>, GetError> {
+        let read = self.read(bucket, key, &GetOptions { head: true, ..options }).await?;
+        let Some((object, fetched)) = read.object().zip(read.fetched(true)) else { return Ok(None) };
+
+        let length = |sibling: &Sibling| match outline::value_at(object, sibling.dot) {
+            // An expired value reads as a tombstone without a value.
+            Some(_) if sibling.is_deleted() => 0,
+            Some(stand_in) if read.is_outline => outline::value_bytes(stand_in),
+            value => value.map_or(0, |value| value.len() as u64),
+        };
+        let lengths = fetched.siblings.iter().map(length).collect();
+        Ok(Some((fetched, lengths)))
+    }
+
     pub(crate) async fn read(
         &self,
         bucket: &Bucket,
@@ -166,12 +208,26 @@ impl Client {
         asked: &GetOptions,
     ) -> Result<Read, GetError> {
         plain(&props)?;
-        let mut object = self.service.read(row).options(asked.of_core(&props)?).await?.item;
+        let (mut object, mut is_outline) = self.read_item(row, asked.of_core(&props)?, asked.head).await?;
         if object.is_none()
             && let Some(options) = asked.of_core_before(&props, least_n_val)
         {
-            object = self.service.read(row).options(options).await?.item;
+            (object, is_outline) = self.read_item(row, options, asked.head).await?;
         }
-        Ok(Read { object, props, now_ms: self.now_ms() })
+        Ok(Read { object, is_outline, props, now_ms: self.now_ms() })
+    }
+
+    /// Returns a row's object, and whether it is only an outline.
+    async fn read_item(
+        &self,
+        row: &Bytes,
+        options: Options,
+        is_head: bool,
+    ) -> Result<(Option<Msg<Object>>, bool), RequestError> {
+        match is_head {
+            // Boxed, so that it does not enlarge the future of every read.
+            true => Box::pin(self.service.read(row).options(options).or_outline()).await,
+            false => Ok((self.service.read(row).options(options).await?.item, false)),
+        }
     }
 }

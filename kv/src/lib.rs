@@ -47,6 +47,7 @@ mod integer;
 mod list;
 mod losers;
 mod object;
+mod outline;
 mod pattern;
 mod prefetch;
 mod properties;

@@ -7,7 +7,14 @@
 //!
 //! Riak's last-modified and vtag derive from the write's timestamp and dot, so all replicas agree on them.
 
-use crate::{base62::base62, content::Content, context::Context, touch, view::ObjectView};
+use crate::{
+    base62::base62,
+    content::Content,
+    context::Context,
+    outline::{encode_with_values, value_at},
+    touch,
+    view::ObjectView,
+};
 use rondel_core::{
     causal::{Dot, Entries, Hlc, VersionVector, kept},
     proto::{Msg, Wire, id::RequestId},
@@ -57,6 +64,17 @@ impl Sibling {
         Self { dot, content_hash: content.hash(), request, hlc, content }
     }
 
+    /// The sibling that a write of `value` makes. It [gets the value](crate::outline::encode_with_values) later.
+    pub(crate) fn without_value(
+        dot: Dot,
+        request: RequestId,
+        hlc: Hlc,
+        content: Content,
+        value: &[u8],
+    ) -> Self {
+        Self { dot, content_hash: content.hash_with(value), request, hlc, content }
+    }
+
     /// Returns the time of the write in microseconds since 1970. It respects causal order regardless of clock skew.
     #[must_use]
     pub fn last_modified_us(&self) -> u64 {
@@ -94,24 +112,12 @@ impl ArchivedSibling {
 
     /// Decodes all but the value, which may be large.
     pub(crate) fn decode_head(&self) -> Sibling {
-        let stored = &self.content;
-        let content = Content {
-            value: Vec::new(),
-            content_type: Wire::decode(&stored.content_type),
-            charset: Wire::decode(&stored.charset),
-            content_encoding: Wire::decode(&stored.content_encoding),
-            user_metadata: Wire::decode(&stored.user_metadata),
-            indexes: Wire::decode(&stored.indexes),
-            links: Wire::decode(&stored.links),
-            expires_at_ms: Wire::decode(&stored.expires_at_ms),
-            tombstone: stored.tombstone,
-        };
         Sibling {
             dot: self.dot(),
             content_hash: self.content_hash,
             request: self.request(),
             hlc: self.hlc(),
-            content,
+            content: self.content.decode_head(),
         }
     }
 }
@@ -133,8 +139,8 @@ impl Object {
     /// Only `context` supersedes a sibling that is newer than the write. Without `keep_siblings`, the write loses to a newer
     /// put or delete.
     ///
-    /// The sibling's dot must be new: neither `held` nor `context` may cover it.
-    pub(crate) fn written(
+    /// The sibling's dot must be new: neither `held` nor `context` may cover it. The siblings that stay have no values.
+    pub(crate) fn written_without_values(
         held: Option<&Msg<Self>>,
         context: &impl Entries,
         sibling: Sibling,
@@ -158,12 +164,27 @@ impl Object {
         let has_lost = !keep_siblings && held.iter().filter(stays).any(is_newer);
 
         let mut siblings = Vec::with_capacity(1);
-        siblings.extend(held.iter().filter(stays).map(Sibling::decode));
+        siblings.extend(held.iter().filter(stays).map(ArchivedSibling::decode_head));
         if !has_lost {
             let place = siblings.partition_point(|other| other.dot < sibling.dot);
             siblings.insert(place, sibling);
         }
         Self { vector, siblings }
+    }
+
+    /// As [`Object::written_without_values`], with them.
+    #[cfg(test)]
+    pub(crate) fn written(
+        held: Option<&Msg<Self>>,
+        context: &impl Entries,
+        sibling: Sibling,
+        keep_siblings: bool,
+        now_ms: u64,
+    ) -> Self {
+        let value = sibling.content.value.clone();
+        let object = Self::written_without_values(held, context, sibling, keep_siblings, now_ms);
+        let value_of = |dot| held.and_then(|held| value_at(held, dot)).unwrap_or(&value);
+        encode_with_values(&object, value_of).to_owned()
     }
 
     /// Returns the causal context that covers the whole object.
@@ -259,6 +280,15 @@ pub(crate) fn forget(object: &Msg<Object>, history: &[Dot]) -> Option<Object> {
 
 /// Merges two replicas. Values are copied only if the result differs from both.
 pub(crate) fn merge(held: &Msg<Object>, incoming: &Msg<Object>) -> Merged<Object> {
+    match merge_encoded(held, incoming) {
+        Merged::Held => Merged::Held,
+        Merged::Incoming => Merged::Incoming,
+        Merged::Both(both) => Merged::Both(both.to_owned()),
+    }
+}
+
+/// As [`merge`], with one copy of each value.
+pub(crate) fn merge_encoded(held: &Msg<Object>, incoming: &Msg<Object>) -> Merged<Msg<Object>> {
     if includes(held, incoming) {
         return Merged::Held;
     }
@@ -269,11 +299,14 @@ pub(crate) fn merge(held: &Msg<Object>, incoming: &Msg<Object>) -> Merged<Object
     let kept = kept((&held.vector, &dots(held)), (&incoming.vector, &dots(incoming)));
     let left = kept.left.iter().map(|&place| &held.siblings[place]);
     let right = kept.right.iter().map(|&place| &incoming.siblings[place]);
-    let mut siblings: Vec<Sibling> = left.chain(right).map(Sibling::decode).collect();
+    let mut siblings: Vec<Sibling> = left.chain(right).map(ArchivedSibling::decode_head).collect();
     siblings.sort_unstable_by_key(|sibling| sibling.dot);
     let mut vector = held.vector.to_vector();
     vector.merge(&incoming.vector);
-    Merged::Both(Object { vector, siblings })
+
+    let value_of =
+        |dot| value_at(held, dot).or(value_at(incoming, dot)).expect("each dot is from one of the two");
+    Merged::Both(encode_with_values(&Object { vector, siblings }, value_of))
 }
 
 /// Whether `object` has seen all writes of `other`, and has no sibling that `other` has superseded.

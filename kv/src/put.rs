@@ -181,7 +181,9 @@ impl Client {
         let object = match reply {
             Ok(PutReply::Done) => None,
             Ok(PutReply::Object(object)) => {
-                Some(Fetched::of(&Msg::new(&object), self.now_ms(), props.keeps_siblings(), false))
+                let encoded = Msg::new(&object);
+                drop(object);
+                Some(Fetched::of(&encoded, self.now_ms(), props.keeps_siblings(), false))
             }
             Ok(PutReply::Refused(refusal)) => return Err(self.refused(refusal)),
             // An earlier attempt succeeded and reached its quorum. Only the reply was lost.

@@ -10,7 +10,8 @@ mod model;
 use crate::{
     Client, Content, GetOptions, KvVnode, PutError, Writes, fence,
     losers::without_losers,
-    object::{self, ArchivedSibling, Object, Sibling},
+    object::{self, ArchivedObject, ArchivedSibling, Object, Sibling},
+    outline::{encode_with_values, outline, value_at},
     put::read_failed,
     view::ObjectView,
 };
@@ -18,7 +19,7 @@ use rondel_buckets::{Bucket, Located};
 use rondel_core::{
     causal::{Dot, Entries as _, Hlc},
     message,
-    proto::{Msg, id::RequestId},
+    proto::{Msg, Wire, id::RequestId},
     request::{Options, RequestError, RequestOrigin, keep_row_memory},
     vnode::{Ctx, Handle, Merged, Refusal, Registry, StoredItem},
 };
@@ -33,6 +34,22 @@ const KEEPS_EXPIRY: u128 = 0xFFFE;
 struct Touch {
     /// The result of a quorum read. The coordinator's replica may be stale, or hold a late attempt of a finished put.
     read: Object,
+    expires_at_ms: Option<u64>,
+    allow_mult: bool,
+}
+
+/// A [`Touch`] of the object with this digest, which spares the network a large value. Replies `None`, and changes nothing,
+/// if the coordinator holds another object.
+#[message(id = 7, reply = Option<bool>, write, released = none)]
+struct TouchHeld {
+    digest: u64,
+    expires_at_ms: Option<u64>,
+    allow_mult: bool,
+}
+
+/// What a touch sets, and the rule of its bucket.
+#[derive(Clone, Copy)]
+struct Renewal {
     expires_at_ms: Option<u64>,
     allow_mult: bool,
 }
@@ -59,8 +76,16 @@ impl Client {
         let deadline = self.deadline(writes.timeout);
 
         let origin = RequestOrigin::current();
-        // The update carries the object that was read.
-        let was_found = keep_row_memory(self.try_touch(bucket, key, ttl, writes, &origin)).await?;
+        let mut needs_value =
+            !props.precommit.is_empty() || self.service.member_without::<TouchHeld>().is_some();
+        let was_found = loop {
+            let writes = Writes { timeout: Some(self.left(deadline)), ..writes };
+            // The update may carry the object that was read.
+            match keep_row_memory(self.try_touch((bucket, key), ttl, writes, &origin, needs_value)).await? {
+                Some(was_found) => break was_found,
+                None => needs_value = true,
+            }
+        };
 
         if let Some((call, _)) = origin.attempt().filter(|(_, number)| number.get() > 1) {
             if props.is_consistent() && !was_found {
@@ -72,26 +97,28 @@ impl Client {
         Ok(was_found)
     }
 
+    /// Returns `None` if the coordinator's replica differs from what was read, which only a touch without the value minds.
     async fn try_touch(
         &self,
-        bucket: &Bucket,
-        key: &[u8],
+        (bucket, key): (&Bucket, &[u8]),
         ttl: Duration,
         writes: Writes,
         origin: &RequestOrigin,
-    ) -> Result<bool, PutError> {
+        needs_value: bool,
+    ) -> Result<Option<bool>, PutError> {
         let Located { row, props, .. } = self.buckets.locate(bucket, key)?;
         let deadline = self.deadline(writes.timeout);
 
-        let options = GetOptions { timeout: writes.timeout, strict: writes.strict, ..GetOptions::default() };
+        let Writes { timeout, strict, .. } = writes;
+        let options = GetOptions { timeout, strict, head: !needs_value, ..GetOptions::default() };
         let (found, read) = if props.is_consistent() {
             (self.get(bucket, key, options).await.map_err(read_failed)?, None)
         } else {
             let read = self.read(bucket, key, &options).await.map_err(read_failed)?;
-            (read.fetched(false), read.object().map(Msg::to_owned))
+            (read.fetched(!needs_value), Some(read))
         };
         let newest = found.and_then(|found| found.siblings.into_iter().next());
-        let Some(newest) = newest.filter(|newest| !newest.is_deleted()) else { return Ok(false) };
+        let Some(newest) = newest.filter(|newest| !newest.is_deleted()) else { return Ok(Some(false)) };
 
         let mut content = Content { expires_at_ms: None, ..newest.content };
         self.set_expiry(&mut content, Some(ttl));
@@ -99,65 +126,102 @@ impl Client {
         self.run_pre_commit(&props, bucket, key, content).await.map_err(RequestError::Refused)?;
 
         let writes = Writes { timeout: Some(self.left(deadline)), ..writes };
-        let Some(read) = read else {
-            return Ok(self.touch_consistent(&row, &props, ttl, writes.timeout).await?);
+        let is_outline = read.as_ref().is_some_and(|read| read.is_outline);
+        let Some(read) = read.and_then(|read| read.object().cloned()) else {
+            return Ok(Some(self.touch_consistent(&row, &props, ttl, writes.timeout).await?));
         };
 
         // The client may have repeated this touch elsewhere, and gone on. So it counts as earlier than what has overtaken it.
         let is_fenced =
             origin.attempt().is_some_and(|(call, _)| fence::finished_at(&read.vector, call).is_some());
-        let mut with_own_expiry = read.siblings.iter().filter(|it| it.request.0 >> 112 != KEEPS_EXPIRY);
-        if is_fenced || with_own_expiry.any(|sibling| origin.precedes(&self.env, sibling.hlc)) {
-            return Ok(true);
+        let mut with_own_expiry = read.siblings.iter().filter(|it| it.request().0 >> 112 != KEEPS_EXPIRY);
+        if is_fenced || with_own_expiry.any(|sibling| origin.precedes(&self.env, sibling.hlc())) {
+            return Ok(Some(true));
         }
 
-        let touch = Touch { read, expires_at_ms, allow_mult: props.keeps_siblings() };
+        let allow_mult = props.keeps_siblings();
         let options = Options { retry_elsewhere: true, ..writes.of_core(&props)? };
-        let request = self.service.update(row, touch).options(options).stamped_on_arrival();
-        match if props.is_moving() { request.by_first_owner() } else { request }.await {
-            Err(RequestError::Repeated) => Ok(true),
+        let reply = if is_outline {
+            let touch = TouchHeld { digest: object::digest(&row, &read).0, expires_at_ms, allow_mult };
+            let request = self.service.update(row, touch).options(options).stamped_on_arrival();
+            if props.is_moving() { request.by_first_owner() } else { request }.await
+        } else {
+            let touch = Touch { read: read.to_owned(), expires_at_ms, allow_mult };
+            drop(read);
+            let request = self.service.update(row, touch).options(options).stamped_on_arrival();
+            if props.is_moving() { request.by_first_owner() } else { request }.await.map(Some)
+        };
+        match reply {
+            Err(RequestError::Repeated) => Ok(Some(true)),
             reply => Ok(reply?),
         }
     }
 }
 
 pub(crate) fn register(on: &mut Registry<KvVnode>) {
-    on.on::<Touch>();
+    on.on::<Touch>().on::<TouchHeld>();
 }
 
 impl Handle<Touch> for KvVnode {
     fn handle(&mut self, touch: &Msg<Touch>, ctx: &mut Ctx<'_, Object>) -> Result<bool, Refusal> {
-        let touch = touch.to_owned();
-        let held = match ctx.held() {
-            StoredItem::Absent => None,
-            StoredItem::Item(held) => Some(held),
-            StoredItem::Unreadable => return Err(Refusal::Unreadable),
-        };
-
-        let seen = touch.read.siblings.iter().map(|sibling| sibling.hlc).max().unwrap_or_default();
-        let hlc = ctx.request_hlc(seen, held.as_ref().map(object::latest).unwrap_or_default())?;
-        let dot = ctx.dot()?;
-        let object = touch.apply(held, ctx.unix_ms(), hlc, dot)?;
-        if let Some(object) = &object {
-            ctx.put(object);
-        }
-        Ok(object.is_some())
+        let held = held_object(ctx)?;
+        let renewal =
+            Renewal { expires_at_ms: Wire::decode(&touch.expires_at_ms), allow_mult: touch.allow_mult };
+        renewal.write(&touch.read, held.as_ref(), ctx)
     }
 }
 
-impl Touch {
+impl Handle<TouchHeld> for KvVnode {
+    fn handle(&mut self, touch: &Msg<TouchHeld>, ctx: &mut Ctx<'_, Object>) -> Result<Option<bool>, Refusal> {
+        let TouchHeld { digest, expires_at_ms, allow_mult } = touch.to_owned();
+        let held = held_object(ctx)?.filter(|held| object::digest(ctx.key(), held).0 == digest);
+        held.map(|held| Renewal { expires_at_ms, allow_mult }.write(&held, Some(&held), ctx)).transpose()
+    }
+}
+
+fn held_object(ctx: &Ctx<'_, Object>) -> Result<Option<Msg<Object>>, Refusal> {
+    match ctx.held() {
+        StoredItem::Absent => Ok(None),
+        StoredItem::Item(held) => Ok(Some(held)),
+        StoredItem::Unreadable => Err(Refusal::Unreadable),
+    }
+}
+
+impl Renewal {
+    /// Stores the touched object, and returns whether the key has a value.
+    fn write(
+        self,
+        read: &ArchivedObject,
+        held: Option<&Msg<Object>>,
+        ctx: &mut Ctx<'_, Object>,
+    ) -> Result<bool, Refusal> {
+        let seen = read.siblings.iter().map(ArchivedSibling::hlc).max().unwrap_or_default();
+        let hlc = ctx.request_hlc(seen, held.map(object::latest).unwrap_or_default())?;
+        let dot = ctx.dot()?;
+
+        let object = self.apply(read, held, ctx.unix_ms(), hlc, dot)?;
+        if let Some(object) = &object {
+            ctx.put_archived(object);
+        }
+        Ok(object.is_some())
+    }
+
     /// Returns the touched object, or `None` if its newest sibling is deleted. `hlc` is later than all that was read.
     ///
     /// The touched value joins the other siblings, and [`ObjectView`] decides among them as it would after a merge. So a
     /// touch with an old timestamp replaces no later touch, put or delete.
     fn apply(
-        &self,
-        held: Option<Msg<Object>>,
+        self,
+        whole_read: &ArchivedObject,
+        whole_held: Option<&Msg<Object>>,
         now_ms: u64,
         hlc: Hlc,
         dot: Dot,
-    ) -> Result<Option<Object>, Refusal> {
-        let read = Msg::new(&self.read);
+    ) -> Result<Option<Msg<Object>>, Refusal> {
+        // Each step below copies its object, so they work on outlines.
+        let read = Msg::new(&outline(whole_read));
+        let held = whole_held.map(|held| Msg::new(&outline(held)));
+
         let newest = ObjectView::of(&read).siblings(now_ms, false).pop();
         let Some(value) = newest.filter(|newest| !newest.is_deleted()) else { return Ok(None) };
 
@@ -181,12 +245,20 @@ impl Touch {
         let modified = value.modified();
         let content = Content { expires_at_ms: self.expires_at_ms, ..value.content };
         object.vector.add(dot);
-        object.siblings.push(modified_at(Sibling::new(dot, RequestId(0), hlc, content), modified));
+        let touched_value = value_at(whole_read, value.dot).expect("the newest sibling is among those read");
+        let touched = Sibling::without_value(dot, RequestId(0), hlc, content, touched_value);
+        object.siblings.push(modified_at(touched, modified));
         object.siblings.sort_unstable_by_key(|sibling| sibling.dot);
 
         let object = Msg::new(&object);
-        let is_deleted = ObjectView::of(&object).reads_as_deleted(now_ms, false);
-        Ok((!is_deleted).then(|| without_losers(&object, self.allow_mult)))
+        if ObjectView::of(&object).reads_as_deleted(now_ms, false) {
+            return Ok(None);
+        }
+
+        // Only the new dot is neither held nor read.
+        let stored_value = |dot| value_at(whole_read, dot).or_else(|| value_at(whole_held?, dot));
+        let value_of = |dot| stored_value(dot).unwrap_or(touched_value);
+        Ok(Some(encode_with_values(&without_losers(&object, self.allow_mult), value_of)))
     }
 }
 
@@ -230,9 +302,9 @@ pub(crate) fn applies_to(sibling: &ArchivedSibling, request: RequestId) -> bool 
 }
 
 fn merged(held: Msg<Object>, incoming: Msg<Object>) -> Msg<Object> {
-    match object::merge(&held, &incoming) {
+    match object::merge_encoded(&held, &incoming) {
         Merged::Held => held,
         Merged::Incoming => incoming,
-        Merged::Both(both) => Msg::new(&both),
+        Merged::Both(both) => both,
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     copies::LookAt,
     fence, index, losers,
     object::{self, Object, Sibling},
-    restore,
+    outline, restore,
     view::ObjectView,
 };
 use rondel_buckets::{SERVICE, parts};
@@ -60,9 +60,14 @@ impl Clone for VnodeConfig {
 impl State for KvVnode {
     type Item = Object;
     const ENTRIES: u32 = 3;
+    const OUTLINE: Option<fn(&Msg<Object>) -> Object> = Some(|object| outline::outline(object));
 
     fn merge(held: &Msg<Object>, incoming: &Msg<Object>) -> Merged<Object> {
         object::merge(held, incoming)
+    }
+
+    fn merge_encoded(held: &Msg<Object>, incoming: &Msg<Object>) -> Merged<Msg<Object>> {
+        object::merge_encoded(held, incoming)
     }
 
     fn digest(key: &[u8], item: &Msg<Object>) -> Digest {
@@ -154,18 +159,28 @@ impl Handle<Put> for KvVnode {
         }
         let seen = bounded((&put.seen).into(), ctx.unix_ms());
         let hlc = ctx.request_hlc(seen, held.as_ref().map(object::latest).unwrap_or_default())?;
-        let sibling = Sibling::new(dot, request, hlc, Wire::decode(&put.content));
+        let value = put.content.value.as_slice();
+        let sibling = Sibling::without_value(dot, request, hlc, put.content.decode_head(), value);
         // With `allow_mult`, the siblings that the client has not seen stay. Dropping them would lose concurrent writes.
-        let object = Object::written(held.as_ref(), &put.context, sibling, allow_mult, ctx.unix_ms());
-        if let Err(refusal) = check_limits(put, ctx.key(), &object) {
+        let object =
+            Object::written_without_values(held.as_ref(), &put.context, sibling, allow_mult, ctx.unix_ms());
+
+        // Only the new dot is not among those held.
+        let value_of = |dot| held.as_ref().and_then(|held| outline::value_at(held, dot)).unwrap_or(value);
+        let values_bytes: usize = object.siblings.iter().map(|sibling| value_of(sibling.dot).len()).sum();
+        if let Err(refusal) =
+            check_limits(put, ctx.key(), object.bytes() + values_bytes, object.siblings.len())
+        {
             return Ok(PutReply::Refused(refusal));
         }
         if !put.content.indexes.is_empty() {
             let siblings = object.siblings.iter().map(|sibling| &sibling.content);
             index::check_size(ctx.key(), siblings).map_err(Refusal::Because)?;
         }
-        ctx.put(&object);
-        Ok(if put.return_body { PutReply::Object(object) } else { PutReply::Done })
+
+        let object = outline::encode_with_values(&object, value_of);
+        ctx.put_archived(&object);
+        Ok(if put.return_body { PutReply::Object(object.to_owned()) } else { PutReply::Done })
     }
 }
 
@@ -207,8 +222,7 @@ fn check_actors(put: &ArchivedPut, held: Option<&Msg<Object>>) -> Result<(), Ref
     Ok(())
 }
 
-fn check_limits(put: &ArchivedPut, row: &[u8], object: &Object) -> Result<(), PutRefusal> {
-    let (bytes, siblings) = (object.bytes(), object.siblings.len());
+fn check_limits(put: &ArchivedPut, row: &[u8], bytes: usize, siblings: usize) -> Result<(), PutRefusal> {
     if bytes as u64 > put.object_bytes_max.to_native() {
         return Err(PutRefusal::TooLarge(bytes as u64));
     }

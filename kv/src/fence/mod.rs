@@ -18,7 +18,7 @@ use rondel_buckets::Bucket;
 use rondel_core::{
     causal::{Actor, Dot, Entries, Hlc, Incarnation},
     proto::{Msg, id::RequestId},
-    request::{Options, RequestError, RequestOrigin},
+    request::{Options, RequestError, RequestOrigin, keep_row_memory},
 };
 use std::time::Instant;
 
@@ -64,8 +64,9 @@ impl Client {
             return Ok(());
         }
 
-        // Boxed, so that it does not enlarge the future of every put.
-        Box::pin(self.write_fence(bucket, key, request, writes, deadline)).await.ok_or(RequestError::Unknown)
+        // The update carries the object that was read. Boxed, so that it does not enlarge the future of every put.
+        let fenced = Box::pin(keep_row_memory(self.write_fence(bucket, key, request, writes, deadline)));
+        fenced.await.ok_or(RequestError::Unknown)
     }
 
     async fn write_fence(
@@ -89,6 +90,7 @@ impl Client {
         };
         let read = self.read(bucket, key, &get).await.ok()?;
         let Some(object) = with_fence(read.object(), request, self.now_ms()) else { return Some(()) };
+        drop(read);
 
         let options = Writes { timeout: Some(self.left(deadline)), ..writes }.of_core(&at.props).ok()?;
         let options = Options { retry_elsewhere: true, frees_room: true, ..options };

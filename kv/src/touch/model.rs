@@ -53,12 +53,11 @@ proptest! {
                 ModelStep::Merge => both,
                 ModelStep::DropLosers => Msg::new(&without_losers(&both, allow_mult)),
                 ModelStep::Touch => {
-                    let read = replicas[from].to_owned();
-                    let touch = Touch { read, expires_at_ms: Some(1 + number % 2), allow_mult };
-                    let held = Some(replicas[at].clone());
-                    let Some(touched) = touch.apply(held, 0, hlc, next_dot()).unwrap() else { continue };
+                    let renewal = Renewal { expires_at_ms: Some(1 + number % 2), allow_mult };
+                    let touched = renewal.apply(&replicas[from], Some(&replicas[at]), 0, hlc, next_dot());
+                    let Some(touched) = touched.unwrap() else { continue };
                     unread.remove(&values(&replicas[from])[0]);
-                    Msg::new(&touched)
+                    touched
                 }
                 ModelStep::Put | ModelStep::BlindPut | ModelStep::Delete => {
                     let mut context = VersionVector::new();
@@ -107,9 +106,9 @@ fn written(
 
 /// Applies a touch with the timestamp `ms` at a coordinator that holds `held`.
 fn touched(held: &Msg<Object>, read: &Msg<Object>, ms: u64, expires_at_ms: u64) -> Msg<Object> {
-    let touch = Touch { read: read.to_owned(), expires_at_ms: Some(expires_at_ms), allow_mult: true };
+    let renewal = Renewal { expires_at_ms: Some(expires_at_ms), allow_mult: true };
     let next = dot(held.vector.get(dot(0).actor) + 1);
-    Msg::new(&touch.apply(Some(held.clone()), ms, Hlc(ms << 16), next).unwrap().unwrap())
+    renewal.apply(read, Some(held), ms, Hlc(ms << 16), next).unwrap().unwrap()
 }
 
 fn expiring(text: &str, expires_at_ms: u64) -> Content {

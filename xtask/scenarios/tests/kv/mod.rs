@@ -23,6 +23,7 @@ mod losses;
 mod lost_blocks;
 mod lost_files;
 mod old_copies;
+mod outlines;
 mod properties;
 mod returns;
 mod schedules;
