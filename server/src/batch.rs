@@ -3,12 +3,17 @@
 //! All items run concurrently in the caller's task, each as an ordinary operation. So permissions, quotas, rate limits
 //! and fair queuing apply to each key. An outcome of `Ok(None)` means "ask again": the item has had no effect.
 
+use crate::admission::{RequestMemory, client_name};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use parking_lot::Mutex;
+use rondel_access::Principal;
 use rondel_core::env::Env;
 use rondel_kv::Fetched;
+use rondel_spool::{Budget, Reservation};
 use std::{
     collections::BTreeMap,
-    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    sync::Arc,
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     time::Duration,
 };
 
@@ -32,12 +37,26 @@ pub(crate) struct ResponseBudget {
     used: AtomicUsize,
     /// The largest object so far, whether or not it has fit.
     largest: AtomicUsize,
+    /// The memory that covers the objects while the other reads run, and the client whose share it is.
+    memory: Option<(Arc<Budget>, Principal)>,
+    reservations: Mutex<Vec<Reservation>>,
+    /// The response has an object that no memory covers, and so must wait for nothing.
+    is_overdrawn: AtomicBool,
 }
 
 impl ResponseBudget {
+    pub(crate) fn new(memory: Option<&Arc<Budget>>, who: &Principal) -> Self {
+        Self { memory: memory.map(|memory| (Arc::clone(memory), who.clone())), ..Self::default() }
+    }
+
     /// Reserves room for an object, and returns whether it fits. The first always does, so that every batch makes
     /// progress.
     pub(crate) fn admit(&self, object: &Fetched) -> bool {
+        self.admit_if(object, self.used.load(Relaxed) == 0)
+    }
+
+    /// As [`Self::admit`], for a response that needs a certain object, whichever read ends first.
+    pub(crate) fn admit_if(&self, object: &Fetched, is_needed: bool) -> bool {
         let contents = object.siblings.iter().map(|sibling| &sibling.content);
         let bytes: usize = contents
             .map(|content| {
@@ -47,11 +66,27 @@ impl ResponseBudget {
             .sum();
         self.largest.fetch_max(bytes, Relaxed);
         let used = self.used.load(Relaxed);
-        let fits = used == 0 || used + bytes <= RESPONSE_BYTES_MAX;
-        if fits {
+        let fits = (used == 0 || used + bytes <= RESPONSE_BYTES_MAX) && self.reserve(used, bytes);
+        if !fits && is_needed {
+            self.is_overdrawn.store(true, Relaxed);
+        }
+        if fits || is_needed {
             self.used.store(used + bytes, Relaxed);
         }
-        fits
+        fits || is_needed
+    }
+
+    /// Covers `bytes` beyond those `used` if memory is free now. Waiting for more while holding some could deadlock.
+    fn reserve(&self, used: usize, bytes: usize) -> bool {
+        let beyond_small = (used + bytes).saturating_sub(RequestMemory::SMALL_BYTES).min(bytes);
+        let Some((memory, who)) = self.memory.as_ref().filter(|_| beyond_small > 0) else { return true };
+
+        let Some(reservation) = memory.try_working_memory_for(&client_name(who), beyond_small) else {
+            self.close();
+            return false;
+        };
+        self.reservations.lock().push(reservation);
+        true
     }
 
     /// Keeps further reads from starting. The running ones still get their room.
@@ -105,6 +140,9 @@ pub(crate) async fn read_all<I, T, E, F: Future<Output = Outcome<T, E>>>(
             // The first reads may all be slow, and must not keep the others from starting.
             None if !has_results => {}
             Some(None) | None => return outcomes,
+        }
+        if budget.is_overdrawn.load(Relaxed) {
+            return outcomes;
         }
         window = (window + READS_AT_FIRST).min(READS_MAX).min(budget.objects_left());
     }

@@ -8,6 +8,7 @@ use rondel_core::{
     env::{Env, Listener, Stream},
     request::ClientConnection,
 };
+use rondel_spool::Crowd;
 use std::{
     future::{Future, poll_fn},
     io,
@@ -85,6 +86,8 @@ pub(super) struct ConnectionLimit {
     pub(super) connections_max: usize,
     /// The idle connections that may be evicted.
     pub(super) idlers: Arc<Idlers>,
+    /// Counts the connections with those of the other listeners.
+    pub(super) crowd: Crowd,
     /// The response to a client beyond the limit.
     pub(super) no_place: Bytes,
     /// Open connections.
@@ -135,12 +138,13 @@ impl ConnectionLimit {
                 continue;
             }
             let connections = self.connections.clone();
+            let member = self.crowd.join();
             let served = converse(stream, backlog.accepted(), shutdown.clone());
             self.env.spawn(self.name, async move {
                 connections.increment(1);
                 served.await;
                 connections.decrement(1);
-                drop(place);
+                drop((member, place));
             });
         }
 

@@ -122,8 +122,10 @@ impl Gateway {
         let env = self.node.cluster.env();
         let cluster = self.node.cluster.clone();
         let impairment = crate::impairment::ImpairmentCache::default();
+        let crowd = self.node.transfers.as_ref().map(|budget| budget.crowd().clone()).unwrap_or_default();
         let connections = Arc::new(Connections {
             env: env.clone(),
+            crowd: crowd.clone(),
             is_impaired: Box::new(move |_| impairment.get(&cluster, cluster.env().now()).is_some()),
             guard: self.node.guard.clone(),
             limits: HttpLimits { header_bytes_max: 64 << 10, header_lines_max: 256, ..HttpLimits::default() },
@@ -137,6 +139,7 @@ impl Gateway {
             name: config.name,
             connections_max: self.connections_max,
             idlers: Arc::default(),
+            crowd,
             no_place: config.overload_response,
             connections: config.connections,
             refused: config.refused,

@@ -28,6 +28,8 @@ pub struct NodeServices {
     pub registry: ServiceRegistry,
     /// Holds slow transfers on disk. Without a spool, large requests wait for the memory that slow clients hold.
     pub spool: Option<Spool>,
+    /// The memory for large bodies that the listeners share. With `None`, each has its own.
+    pub transfers: Option<Arc<Budget>>,
     /// Full-text search. With `None`, the listeners refuse searches.
     pub search: Option<Search>,
     /// The MapReduce engine. With `None`, the listeners refuse jobs.
@@ -57,6 +59,7 @@ impl NodeServices {
             client,
             guard,
             spool: attached.spool,
+            transfers: None,
             search: attached.search,
             map_reduce: attached.map_reduce,
             scripts: None,
@@ -70,6 +73,12 @@ impl NodeServices {
     #[must_use]
     pub fn budget(&self, bytes: usize) -> Arc<Budget> {
         Arc::new(Budget::new(bytes, self.spool.clone()))
+    }
+
+    /// Returns the [shared budget](Self::transfers) for large bodies, or else a new one of this size.
+    #[must_use]
+    pub fn transfer_budget(&self, bytes: usize) -> Arc<Budget> {
+        self.transfers.clone().unwrap_or_else(|| self.budget(bytes))
     }
 
     /// Checks that the search index that a property change attaches exists.

@@ -1,7 +1,7 @@
-//! The memory budget of one listener or service.
+//! The memory budget for the bodies of requests and responses.
 
 use crate::{
-    Spool, SpoolError, SpoolFile,
+    Crowd, Spool, SpoolError, SpoolFile,
     shares::{Share, SharedMemory},
 };
 use bytes::Bytes;
@@ -16,6 +16,7 @@ pub struct Budget {
     working: Arc<SharedMemory>,
     half_bytes: usize,
     spool: Option<Spool>,
+    crowd: Crowd,
 }
 
 /// A part of a [`Budget`], which is released when its last clone is dropped.
@@ -44,7 +45,28 @@ impl Budget {
     pub fn new(bytes: usize, spool: Option<Spool>) -> Self {
         let half_bytes = bytes / 2;
         let buffers = Arc::new(Semaphore::new(kib(half_bytes) as usize));
-        Self { buffers, working: SharedMemory::new(half_bytes), half_bytes, spool }
+        Self { buffers, working: SharedMemory::new(half_bytes), half_bytes, spool, crowd: Crowd::default() }
+    }
+
+    /// Returns a budget for all listeners of a node. Their connections' own buffers take as much again at most.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_listeners(bytes: usize, spool: Spool) -> Self {
+        Self { crowd: Crowd::within(bytes), ..Self::new(bytes, Some(spool)) }
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn crowd(&self) -> &Crowd {
+        &self.crowd
+    }
+
+    /// Returns the bytes that are reserved.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn used_bytes(&self) -> usize {
+        let buffers_kib = kib(self.half_bytes) as usize - self.buffers.available_permits();
+        buffers_kib * 1_024 + self.working.used_bytes()
     }
 
     /// Returns a place for `bytes` of a client's data. Waits for other clients only if the spool has no room either.

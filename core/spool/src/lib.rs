@@ -8,6 +8,7 @@
 //! A [`RowBudget`] is working memory for stored rows, whose size a request does not show.
 
 mod budget;
+mod crowd;
 mod file;
 mod meters;
 mod rows;
@@ -16,6 +17,8 @@ mod spool;
 mod turnstiles;
 
 pub use budget::{Budget, Buffer, Reservation};
+#[doc(hidden)]
+pub use crowd::{Crowd, CrowdMember};
 pub use file::SpoolFile;
 #[doc(hidden)]
 pub use meters::MemoryMetrics;

@@ -157,14 +157,32 @@ impl Scripts {
         threads: usize,
         recorder: &dyn Recorder,
     ) -> Self {
+        Self::within(env, launcher, threads, u64::MAX, recorder)
+    }
+
+    /// As [`Scripts::new`], with no more workers than fit into half of a node's memory, but one each for jobs and hooks.
+    #[must_use]
+    pub fn within(
+        env: &Env,
+        launcher: Option<Arc<dyn Launcher>>,
+        threads: usize,
+        memory_bytes: u64,
+        recorder: &dyn Recorder,
+    ) -> Self {
+        let affordable =
+            usize::try_from(memory_bytes / 2).unwrap_or(usize::MAX) / rondel_script::MEMORY_BYTES_MAX;
+        let hook_workers = (affordable / 3).clamp(1, OF_HOOKS.workers);
+        let job_workers = affordable.saturating_sub(hook_workers).clamp(1, OF_JOBS.workers);
+        let share = job_workers.div_ceil(2);
+
         Self(Arc::new(Inner {
             env: env.clone(),
             launcher,
             metrics: Metrics::new(recorder),
             hook_guard: OnceLock::new(),
-            of_jobs: Pool::new(OF_JOBS, threads.clamp(2, OF_JOBS.workers / 2)),
-            of_hooks: Pool::new(OF_HOOKS, OF_HOOKS.workers),
-            job_shares: Shares::new(Semaphore::MAX_PERMITS, threads.clamp(1, OF_JOBS.workers / 2)),
+            of_jobs: Pool::new(Limits { workers: job_workers, ..OF_JOBS }, threads.max(2).min(share)),
+            of_hooks: Pool::new(Limits { workers: hook_workers, ..OF_HOOKS }, hook_workers),
+            job_shares: Shares::new(Semaphore::MAX_PERMITS, threads.clamp(1, share)),
             trouble: Mutex::default(),
             hook_failures: Mutex::default(),
         }))

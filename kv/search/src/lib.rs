@@ -168,6 +168,15 @@ impl Search {
     /// If the node lacks the service of `rondel-kv` or of `rondel-dt`.
     #[must_use]
     pub fn start(cluster: &Cluster, config: Config) -> Self {
+        Self::start_within(cluster, config, u64::MAX)
+    }
+
+    /// As [`Search::start`], with batches and merges that suit a node of this much memory.
+    ///
+    /// # Panics
+    /// As [`Search::start`].
+    #[must_use]
+    pub fn start_within(cluster: &Cluster, config: Config, memory_bytes: u64) -> Self {
         let (specs, registry) = (Arc::new(Specs::new(cluster)), Arc::new(Registry::default()));
         let metrics = metrics::Metrics::new(config.recorder);
         let coordinator = Arc::new(Coordinator::new(cluster, &specs, &registry, metrics.clone()));
@@ -175,6 +184,7 @@ impl Search {
             env: cluster.env().clone(),
             directory: cluster.data_dir().join("search"),
             disk_reserve_bytes: config.disk_reserve_bytes,
+            limits: index::MemoryLimits::of(memory_bytes),
             registry: registry.clone(),
             metrics,
         });

@@ -75,11 +75,11 @@ impl TableListener {
     #[must_use]
     pub fn new(context: &ListenerContext<'_>, store: TableStore) -> Arc<Self> {
         let env = context.node.cluster.env();
-        let memory_bytes = MEMORY_BYTES.min(context.buffer_bytes_max).max(BODY_BYTES_MAX);
+        let memory_bytes = MEMORY_BYTES.min(context.buffer_bytes_max / 2).max(BODY_BYTES_MAX);
         Arc::new(Self {
             env: env.clone(),
             api: TableApi::new(context, store),
-            bodies: context.node.budget(memory_bytes),
+            bodies: context.node.transfer_budget(memory_bytes),
             // Only the working half of this budget is used.
             parsed: context.node.budget(2 * memory_bytes),
             refused_updates: RefusedCalls::new(),
@@ -321,7 +321,7 @@ impl TableListener {
         response: Response<Bytes>,
     ) -> Result<Response<HandlerBody>, ApiError> {
         cx.request.count_sent(response.body().len() as u64);
-        if response.body().len() <= RequestMemory::SMALL_BYTES {
+        if response.body().len() <= self.bodies.crowd().unreserved_bytes() {
             return Ok(response.map(full_body));
         }
 

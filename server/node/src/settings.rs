@@ -112,7 +112,7 @@ mod tests {
         let store = node_config(&config, |path| std::fs::read_to_string(path)).unwrap().store;
 
         assert_eq!((store.cache_bytes, store.page_cache_bytes), (32 << 20, 64 << 20));
-        assert_eq!((config.buffer_bytes_max, config.s3.memory_bytes), (64 << 20, 64 << 20));
+        assert_eq!((config.buffer_bytes_max, config.s3.memory_bytes), (64 << 20, 32 << 20));
         assert_eq!(config.affordable_object_bytes(), Some(16 << 20));
         assert_eq!((store.log.log_bytes_max, store.readers_max), (8 << 30, 9));
     }

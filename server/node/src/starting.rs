@@ -40,7 +40,7 @@ use rondel_server::{
     DeliveryTargets, Guard, NodeServices, admission::SlowLog, audit::Audit, delegation::Delegations,
     feeds::Pusher, interfaces::ListenerContext, s3_delivery::HttpTransport, tls::Tls,
 };
-use rondel_spool::Spool;
+use rondel_spool::{Budget, Spool};
 use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
@@ -81,7 +81,14 @@ impl StartingNode {
         let interfaces = bind_client_ports(env, &config.clients)?;
         let exporter = Arc::new(recorder());
         let recorder = Arc::new(MetricsTap::new(exporter.clone(), &LATENCY_BOUNDS));
-        let connections_max = connections_max(interfaces.len());
+        let connections_max =
+            connections_max(interfaces.len()).min(config.affordable_connections(interfaces.len()));
+        if connections_max == config.affordable_connections(interfaces.len()) {
+            tracing::info!(
+                connections = connections_max,
+                "the node's memory limits the connections of each listener"
+            );
+        }
         if let Some(bytes) = config.affordable_object_bytes() {
             tracing::warn!(
                 "objects of over {} MiB can take this node beyond its memory: store none, or give it 1.5 GiB",
@@ -196,7 +203,9 @@ impl StartingNode {
         let cluster =
             started.map_err(|source| NodeError::Start { dir: config.dir.clone(), source: source.into() })?;
         let launcher = self.launcher.filter(|_| config.runs_scripts);
-        let scripts = Scripts::new(&env, launcher, cluster.job_threads().count(), &*self.recorder);
+        let memory_bytes = config.memory_bytes.unwrap_or(u64::MAX);
+        let scripts =
+            Scripts::within(&env, launcher, cluster.job_threads().count(), memory_bytes, &*self.recorder);
         let spool = Spool::new(&env, &config.dir, config.store_disk_reserve_bytes, &*self.recorder);
         let s3_store =
             Store::start_with_spool(&cluster, s3_config(&config, self.recorder.clone()), spool.clone());
@@ -208,7 +217,11 @@ impl StartingNode {
         let (client, registry) =
             services::start(&cluster, &config, &scripts, s3_store.clone(), tables.clone(), access.clone());
         let (recorder, disk_reserve_bytes) = (self.recorder.clone(), config.store_disk_reserve_bytes);
-        let search = Search::start(&cluster, rondel_search::Config { recorder, disk_reserve_bytes });
+        let search = Search::start_within(
+            &cluster,
+            rondel_search::Config { recorder, disk_reserve_bytes },
+            memory_bytes,
+        );
         // TLS must recognize the cluster's certificates before the first login. `keep` reports any error.
         if let Some(authorities) = access.authorities() {
             let _ = tls.trust_all(&authorities);
@@ -223,6 +236,7 @@ impl StartingNode {
 
         let mut node = NodeServices::new(&cluster, client.clone(), guard.clone());
         node.registry = registry;
+        node.transfers = Some(Arc::new(Budget::for_listeners(config.transfer_bytes(), spool.clone())));
         node.spool = Some(spool);
         node.search = Some(search.clone());
         node.scripts = Some(scripts.clone());

@@ -152,7 +152,7 @@ impl Service {
             region,
             signature_2: config.signature_2,
             cors_rules: DocumentCache::new("cors"),
-            budget: node.budget(body::MEMORY_BYTES),
+            budget: node.transfer_budget(body::MEMORY_BYTES),
             metrics: Metrics::new(context.recorder),
             dynamodb: context.dynamodb.clone(),
             stop: watch::channel(false).1,

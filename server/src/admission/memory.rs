@@ -11,7 +11,7 @@ use futures_util::{
 };
 use parking_lot::Mutex;
 use rondel_access::Principal;
-use rondel_spool::{Budget, Buffer, Reservation, SpoolError, SpoolFile};
+use rondel_spool::{Budget, Buffer, Reservation, RowCharge, SpoolError, SpoolFile};
 use std::{io, sync::Arc, time::Duration};
 
 /// The memory for the body and the response of one request. It is released on drop.
@@ -23,6 +23,8 @@ pub struct RequestMemory {
     timeout: Duration,
     /// The reservation, and its size in bytes.
     held: Mutex<Option<(Reservation, usize)>>,
+    /// The memory of the row from which the response was made.
+    row: Mutex<Option<RowCharge>>,
 }
 
 /// A request body that is being received.
@@ -35,7 +37,8 @@ pub enum BodyBuffer {
 }
 
 impl RequestMemory {
-    /// The size up to which a body needs no reservation: a connection's own buffers are as large.
+    /// The size up to which a body needs no reservation: a connection's own buffers are as large. It is lower while the
+    /// node has many connections.
     pub const SMALL_BYTES: usize = 128 << 10;
 
     /// Returns a request's memory, of which none is reserved yet.
@@ -47,7 +50,18 @@ impl RequestMemory {
             budget: Arc::clone(budget),
             timeout,
             held: Mutex::default(),
+            row: Mutex::default(),
         }
+    }
+
+    pub(crate) fn unreserved_bytes(&self) -> usize {
+        self.budget.crowd().unreserved_bytes()
+    }
+
+    /// Keeps the charge of the row from which the response was made, until that is parked or the memory is released. The request
+    /// must wait for nothing else meanwhile.
+    pub(crate) fn hold_row(&self, charge: Option<RowCharge>) {
+        *self.row.lock() = charge;
     }
 
     /// Returns a buffer for a body of up to `bytes`, which the client may send slowly.
@@ -55,7 +69,7 @@ impl RequestMemory {
     /// # Errors
     /// [`SpoolError::Full`] if neither memory nor the spool had room in time.
     pub async fn buffer(&self, bytes: usize) -> Result<BodyBuffer, SpoolError> {
-        if bytes > Self::SMALL_BYTES {
+        if bytes > self.unreserved_bytes() {
             match self.wait(Box::pin(self.budget.buffer(&client_name(&self.who), bytes))).await? {
                 Buffer::Memory(memory) => *self.held.lock() = Some((memory, bytes)),
                 Buffer::File(file) => return Ok(BodyBuffer::File(file)),
@@ -80,7 +94,7 @@ impl RequestMemory {
 
     /// Makes the reservation cover `bytes` if working memory is free now, and returns whether it does.
     pub fn try_reserve(&self, bytes: usize) -> bool {
-        if bytes <= Self::SMALL_BYTES || bytes <= self.reserved_bytes() {
+        if bytes <= self.unreserved_bytes() || bytes <= self.reserved_bytes() {
             return true;
         }
 
@@ -111,6 +125,7 @@ impl RequestMemory {
     /// Releases the reservation.
     pub fn release(&self) {
         *self.held.lock() = None;
+        self.hold_row(None);
     }
 
     /// Moves a large response to where it can wait for a slow client, and releases the reservation. The stream fails if
@@ -149,7 +164,8 @@ impl RequestMemory {
             }
             Buffer::File(mut file) => {
                 // The response is already in memory, so a wait for a reservation would bound nothing.
-                if bytes > SLICE_BYTES && !self.try_reserve(bytes) {
+                let is_charged = self.row.lock().is_some();
+                if bytes > SLICE_BYTES && !is_charged && !self.try_reserve(bytes) {
                     return Err(SpoolError::Full);
                 }
 

@@ -1,4 +1,4 @@
-//! Bounds a burst of large reads, whose size is known only once they have taken their memory.
+//! Bounds a burst of requests that read many rows. Core charges each large row, but not the response that they add up to.
 //!
 //! Each client has a window of bytes for each bucket. A read takes as much of it as recent responses suggest, until its
 //! own response is parked. As in TCP's slow start, an idle window assumes large values, and opens as small ones arrive.

@@ -19,7 +19,7 @@ use crate::{
     riak,
     riak_json::{
         base64,
-        batch::{self as json, BatchError, PutItem},
+        batch::{self as json, BatchError, ContentJson, PutItem},
     },
 };
 use axum::{http::StatusCode, response::Response};
@@ -30,8 +30,9 @@ use rondel_proto::riak::{
     batch::REQUEST_BYTES_MAX,
     http::{BucketPath, Form, decoded},
 };
+use serde::Serialize;
 use serde_json::{Map, Value};
-use std::time::Instant;
+use std::{collections::BTreeMap, time::Instant};
 
 /// A batch resource. It is no variant of [`Resource`](rondel_proto::riak::http::Resource), since that enum is released
 /// and can't grow.
@@ -128,7 +129,7 @@ async fn get_all(
     asked.check(&template)?;
     let received = body.receive_up_to(asked, REQUEST_BYTES_MAX).await?;
     let keys = json::keys(&received).map_err(invalid)?;
-    let budget = &ResponseBudget::default();
+    let budget = &asked.http.server.response_budget(&asked.who);
     let read = |key| get(asked, Get { key, ..template.clone() }, budget);
     let straggler_clock = asked.query.is_true("merged").then_some(&asked.http.env);
     let outcomes = read_all(keys.clone(), budget, straggler_clock, read).await;
@@ -235,15 +236,16 @@ fn results(
     outcomes: Vec<ItemOutcome>,
 ) -> Vec<u8> {
     let took = asked.http.env.now().saturating_duration_since(began);
-    let results = keys.iter().zip(outcomes).map(|(key, outcome)| {
-        if let Some(status) = status(&outcome) {
+    let results = keys.iter().zip(&outcomes).map(|(key, outcome)| {
+        if let Some(status) = status(outcome) {
             asked.http.metrics.answered(operation, status, took);
             let class = outcome.as_ref().map_or_else(Refusal::outcome, |_| admission::Outcome::Ok);
             asked.http.metrics.clients.record(operation.kind(), class, took);
         }
-        result(key, &outcome).to_string()
+        ResultJson::new(key, outcome)
     });
-    format!(r#"{{"results":[{}]}}"#, results.collect::<Vec<_>>().join(",")).into_bytes()
+    let results: Vec<_> = results.collect();
+    encode(&BTreeMap::from([("results", &results)]), &results)
 }
 
 fn status(outcome: &ItemOutcome) -> Option<StatusCode> {
@@ -253,33 +255,76 @@ fn status(outcome: &ItemOutcome) -> Option<StatusCode> {
     }
 }
 
-/// Encodes the outcome of one item.
-pub(super) fn result(key: &[u8], outcome: &ItemOutcome) -> Value {
-    let mut fields = Map::new();
-    let mut set = |name: &str, value: Value| fields.insert(name.to_owned(), value);
-    set("key", json::text(key));
-    match status(outcome) {
-        Some(status) => set("status", status.as_u16().into()),
-        None => set("ask_again", true.into()),
-    };
-    if let Ok(Some(ItemResult { object: Some(object), .. })) = outcome {
-        set("vclock", base64(&object.context.to_bytes()));
-        if !object.siblings.is_empty() {
-            set("values", object.siblings.iter().map(|sibling| json::content(&sibling.content)).collect());
-            // The times stand apart, since clients write a value's fields back, and compare them.
-            set("modified_at_us", object.siblings.iter().map(rondel_kv::Sibling::last_modified_us).collect());
-        }
-    }
-    if let Ok(Some(ItemResult { token: Some(token), .. })) = outcome {
-        set("token", (*token).into());
-    }
-    if let Err(refusal) = outcome {
-        fields.extend(error_code::fields(refusal.code(), refusal.reason()));
-    }
-    Value::Object(fields)
+/// The outcome of one item. It borrows the values.
+#[derive(Serialize)]
+pub(super) struct ResultJson<'a> {
+    #[serde(flatten)]
+    leading: Map<String, Value>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    values: Vec<ContentJson<'a>>,
+    #[serde(flatten)]
+    trailing: Map<String, Value>,
+    #[serde(skip)]
+    value_bytes: usize,
 }
 
-fn respond(results: Vec<u8>) -> Response {
+impl<'a> ResultJson<'a> {
+    pub(super) fn new(key: &[u8], outcome: &'a ItemOutcome) -> Self {
+        let result = outcome.as_ref().ok().and_then(Option::as_ref);
+        let mut json = Self::of_key(key, status(outcome), result.and_then(|result| result.object.as_ref()));
+        if matches!(outcome, Ok(None)) {
+            json.set("ask_again", true.into());
+        }
+        if let Some(token) = result.and_then(|result| result.token) {
+            json.set("token", token.into());
+        }
+        if let Err(refusal) = outcome {
+            json.trailing.extend(error_code::fields(refusal.code(), refusal.reason()));
+        }
+        json
+    }
+
+    pub(super) fn of_key(key: &[u8], status: Option<StatusCode>, object: Option<&'a Fetched>) -> Self {
+        let leading = [
+            ("key", Some(json::text(key))),
+            ("status", status.map(|status| status.as_u16().into())),
+            ("vclock", object.map(|object| base64(&object.context.to_bytes()))),
+        ];
+        let siblings = object.map_or(&[][..], |object| &object.siblings);
+        let mut json = Self {
+            leading: leading
+                .into_iter()
+                .filter_map(|(name, value)| Some((name.to_owned(), value?)))
+                .collect(),
+            values: siblings.iter().map(|sibling| ContentJson::new(&sibling.content)).collect(),
+            trailing: Map::new(),
+            value_bytes: siblings.iter().map(|sibling| sibling.content.value.len()).sum(),
+        };
+
+        // The times stand apart, since clients write a value's fields back, and compare them.
+        if !siblings.is_empty() {
+            json.set("modified_at_us", siblings.iter().map(rondel_kv::Sibling::last_modified_us).collect());
+        }
+        json
+    }
+
+    pub(super) fn set(&mut self, name: &str, value: Value) {
+        self.trailing.insert(name.to_owned(), value);
+    }
+}
+
+/// Encodes a response with these results. Its buffer has room for values in Base64, since growing would copy them.
+pub(super) fn encode(response: &impl Serialize, results: &[ResultJson<'_>]) -> Vec<u8> {
+    /// Holds the other fields of most results.
+    const RESULT_BYTES: usize = 512;
+
+    let capacity = results.iter().map(|result| result.value_bytes / 3 * 4 + RESULT_BYTES).sum();
+    let mut out = Vec::with_capacity(capacity);
+    serde_json::to_writer(&mut out, response).expect("all keys are strings");
+    out
+}
+
+pub(super) fn respond(results: Vec<u8>) -> Response {
     answer("application/json", results)
 }
 

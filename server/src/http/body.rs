@@ -119,7 +119,7 @@ impl Upload {
         max: usize,
         mut buffer: BodyBuffer,
     ) -> Result<BodyBuffer, UploadError> {
-        let mut capacity = self.announced_bytes().unwrap_or(RequestMemory::SMALL_BYTES);
+        let mut capacity = self.announced_bytes().unwrap_or(memory.unreserved_bytes());
         let mut received = 0;
         while let Some(frame) = self.body.frame().await {
             let frame = frame.map_err(|error| UploadError::Broken(io::Error::other(error)))?;
@@ -186,7 +186,7 @@ impl From<UploadError> for Refusal {
 /// [`SpoolError`].
 pub async fn park(memory: &RequestMemory, response: Response) -> Result<Response, SpoolError> {
     let bytes = response.body().size_hint().exact().unwrap_or(0);
-    if bytes <= RequestMemory::SMALL_BYTES as u64 {
+    if bytes <= memory.unreserved_bytes() as u64 {
         return Ok(response);
     }
 

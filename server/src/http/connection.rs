@@ -30,6 +30,7 @@ use rondel_core::{
     env::{BoxFuture, Env, Stream},
     request::{ClientConnection, RequestOrigin},
 };
+use rondel_spool::Crowd;
 use std::{
     error::Error,
     io,
@@ -51,6 +52,7 @@ pub(crate) struct Connections {
     pub(crate) is_impaired: ImpairmentCheck,
     pub(crate) guard: Guard,
     pub(crate) limits: HttpLimits,
+    pub(crate) crowd: Crowd,
     /// Whether header names are sent in title case, as Riak sends them, or in lower case.
     pub(crate) has_title_case: bool,
     /// Whether a request moves much data although its bodies are small.
@@ -107,7 +109,13 @@ impl Connections {
             cancellation: Cancellation::default(),
         };
         let mut stream = TimeoutStream::new(line, &self.env, limits.transfer);
-        let watched = DisconnectStream::new(&mut stream, &self.env, met.cancellation.clone(), client.clone());
+        let watched = DisconnectStream::new(
+            &mut stream,
+            &self.env,
+            met.cancellation.clone(),
+            client.clone(),
+            self.crowd.clone(),
+        );
         let offload = &*offload;
         let is_bulk = self.is_bulk;
         let env = &self.env;

@@ -9,6 +9,7 @@ use rondel_core::{
     env::{BoxFuture, Env},
     request::ClientConnection,
 };
+use rondel_spool::Crowd;
 use std::{
     io,
     pin::Pin,
@@ -48,14 +49,21 @@ pub(super) struct DisconnectStream<S> {
     env: Env,
     cancellation: Cancellation,
     client: ClientConnection,
+    crowd: Crowd,
     /// A byte of the body or of a pipelined request, which the check for the end of input has read.
     peeked: Option<u8>,
     grace: Option<BoxFuture>,
 }
 
 impl<S: AsyncRead + Unpin> DisconnectStream<S> {
-    pub(super) fn new(inner: S, env: &Env, cancellation: Cancellation, client: ClientConnection) -> Self {
-        Self { inner, env: env.clone(), cancellation, client, peeked: None, grace: None }
+    pub(super) fn new(
+        inner: S,
+        env: &Env,
+        cancellation: Cancellation,
+        client: ClientConnection,
+        crowd: Crowd,
+    ) -> Self {
+        Self { inner, env: env.clone(), cancellation, client, crowd, peeked: None, grace: None }
     }
 
     fn read_observed(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
@@ -105,18 +113,17 @@ impl<S: AsyncRead + Unpin> DisconnectStream<S> {
     }
 }
 
-/// An upload that waits for the spool holds about three reads, which no budget counts. Hyper would read as much as the
-/// longest header.
-const READ_BYTES_MAX: usize = 128 << 10;
-
 impl<S: AsyncRead + Unpin> AsyncRead for DisconnectStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if buffer.remaining() > READ_BYTES_MAX {
-            let mut part = ReadBuf::new(buffer.initialize_unfilled_to(READ_BYTES_MAX));
+        // An upload that waits for the spool holds about three reads, which no budget counts. Hyper would read as much as
+        // the longest header, and keep that buffer.
+        let bytes_max = self.crowd.unreserved_bytes();
+        if buffer.remaining() > bytes_max {
+            let mut part = ReadBuf::new(buffer.initialize_unfilled_to(bytes_max));
             let read = self.poll_read(cx, &mut part);
             let bytes = part.filled().len();
             buffer.advance(bytes);
@@ -182,7 +189,8 @@ mod tests {
         let env = sim.node_env(0);
         let cancellation = Cancellation::default();
         cancellation.allow(true);
-        let mut server = DisconnectStream::new(server, &env, cancellation, ClientConnection::new(&env));
+        let mut server =
+            DisconnectStream::new(server, &env, cancellation, ClientConnection::new(&env), Crowd::default());
 
         sim.run_until(async {
             for sent in [&b"a"[..], b"body"] {

@@ -170,7 +170,7 @@ impl Http {
         Self {
             cluster: node.cluster.clone(),
             guard: node.guard.clone(),
-            budget: node.budget(limits.bodies_bytes_max.max(limits.body_bytes_max)),
+            budget: node.transfer_budget(limits.bodies_bytes_max.max(limits.body_bytes_max)),
             stats: stats::Stats::new(&env, source),
             server: Server::new(node),
             reads: ReadWindows::new(&env),
@@ -209,6 +209,7 @@ impl Http {
             connections_max: self.limits.connections_max,
             // No idle connections are tracked: HTTP clients reconnect.
             idlers: Arc::default(),
+            crowd: self.budget.crowd().clone(),
             no_place: Bytes::from_static(NO_PLACE),
             connections: self.metrics.connections.clone(),
             refused: self.metrics.connections_refused.clone(),
@@ -218,6 +219,7 @@ impl Http {
             is_impaired: Box::new(|headers| headers.contains_key(route::IMPAIRED_HEADER)),
             guard: self.guard.clone(),
             limits: self.limits,
+            crowd: self.budget.crowd().clone(),
             has_title_case: true,
             is_bulk: |_| false,
             broken: self.metrics.connections_broken.clone(),

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     admission::RequestContext,
-    operations::{Conditional, Delete, Error, FoundValue, Get, Put},
+    operations::{Conditional, Delete, Error, FoundValue, Get, Head, Put},
     riak::RawReadQuorums,
     riak_json::batch::parse_request_id,
 };
@@ -25,7 +25,7 @@ use axum::{
 };
 use bytes::Bytes;
 use rondel_core::proto::id::RequestId;
-use rondel_kv::{Bucket, Condition, Context, Deleted, Fetched, PutError, PutOptions};
+use rondel_kv::{Bucket, Condition, Context, Deleted, Fetched, PutError, PutOptions, Sibling};
 use rondel_proto::riak::{ErrorCode, http::BucketPath};
 
 /// A write with this header succeeds only if the object is unchanged since the given vector clock.
@@ -49,9 +49,31 @@ pub(super) async fn serve(
 }
 
 async fn get(asked: &ParsedRequest<'_>, path: &BucketPath, key: Bytes) -> Result<Response, Refusal> {
-    // `HEAD` reports the length of the value, so values are always read.
-    let get = Get { bucket: bucket(path)?, key, reads: asked.query.reads()?, head: false };
-    let (fetched, meter) = fetch(asked, path, get).await?;
+    let get = Get { bucket: bucket(path)?, key: key.clone(), reads: asked.query.reads()?, head: false };
+    let refusal = |error| match error {
+        Error::HoldsDataType(_) => to_data_type(asked, path, &key),
+        error => error.into(),
+    };
+    if asked.method != Method::HEAD {
+        let (found, meter) = asked.ask(get).await.map_err(refusal)?;
+        return respond(asked, path, found.and_then(FoundValue::object), meter);
+    }
+
+    let ((fetched, lengths), meter) = Box::pin(asked.ask(Head(get))).await.map_err(refusal)?;
+    let siblings = fetched.iter().flat_map(|fetched| &fetched.siblings);
+    let is_asked = |sibling: &Sibling| asked.query.get("vtag").is_none_or(|vtag| sibling.vtag() == vtag);
+    let omitted_bytes =
+        siblings.zip(lengths).filter(|(sibling, _)| is_asked(sibling)).map(|(_, bytes)| bytes).sum();
+    let response = respond(asked, path, fetched, meter)?;
+    Ok(siblings::with_length_of_values(response, omitted_bytes))
+}
+
+fn respond(
+    asked: &ParsedRequest<'_>,
+    path: &BucketPath,
+    fetched: Option<Fetched>,
+    meter: RequestContext,
+) -> Result<Response, Refusal> {
     let mut fetched = fetched.ok_or_else(Refusal::not_found)?;
     let now_ms = asked.http.env.unix_ms();
     if let Some(vtag) = asked.query.get("vtag") {
@@ -78,31 +100,6 @@ async fn get(asked: &ParsedRequest<'_>, path: &BucketPath, key: Bytes) -> Result
             );
             Ok(response)
         }
-    }
-}
-
-/// Reads an object and reserves memory for it. If the budget is exhausted, the object is dropped and read again later,
-/// so that waiting requests hold no memory.
-async fn fetch(
-    asked: &ParsedRequest<'_>,
-    path: &BucketPath,
-    get: Get,
-) -> Result<(Option<Fetched>, RequestContext), Refusal> {
-    loop {
-        let (found, meter) = asked.ask(get.clone()).await.map_err(|error| match error {
-            Error::HoldsDataType(_) => to_data_type(asked, path, &get.key),
-            error => error.into(),
-        })?;
-        let fetched = found.and_then(FoundValue::object);
-        let values = fetched.iter().flat_map(|fetched| &fetched.siblings);
-        let bytes = values.map(|sibling| sibling.content.value.len()).sum();
-        if asked.memory.try_reserve(bytes) {
-            return Ok((fetched, meter));
-        }
-
-        drop(fetched);
-        meter.forget();
-        asked.memory.reserve(bytes).await?;
     }
 }
 

@@ -1,8 +1,8 @@
 //! Range reads over HTTP: `POST …/buckets/B/range`. Not in Riak.
 
 use super::{
-    asked::{ParsedRequest, json},
-    batch::{self, ItemResult, require_json_post, split_bucket_path},
+    asked::ParsedRequest,
+    batch::{self, ResultJson, require_json_post, split_bucket_path},
     body::Upload,
     refusal::Refusal,
 };
@@ -12,7 +12,7 @@ use crate::{
 };
 use axum::{http::StatusCode, response::Response};
 use rondel_proto::riak::{batch::REQUEST_BYTES_MAX, http::BucketPath};
-use serde_json::{Value, json};
+use serde::Serialize;
 
 /// The fields of the body. In the query string they would be ignored, and the range would be the whole bucket.
 const BODY_FIELDS: [&str; 11] =
@@ -41,25 +41,27 @@ pub(super) async fn serve(
     request.bucket = path.name;
     let page = asked.http.server.read_range(&asked.who, request, asked.query.reads()?).await?;
 
-    let mut response = json!({ "count": page.count });
-    response["results"] = page.results.into_iter().map(result).collect();
-    if let Some(cursor) = page.cursor {
-        response["cursor"] = cursor.into();
-    }
-    Ok(json(&response))
+    let results: Vec<_> = page.results.iter().map(result).collect();
+    let response = PageJson { count: page.count, results: &results, cursor: page.cursor };
+    Ok(batch::respond(batch::encode(&response, &results)))
 }
 
-fn result(RangeResult { key, term, object }: RangeResult) -> Value {
-    let mut fields = match object {
-        Some(object) => {
-            let status =
-                if object.siblings.len() == 1 { StatusCode::OK } else { StatusCode::MULTIPLE_CHOICES };
-            batch::result(&key, &Ok(Some(ItemResult::new(status, Some(object)))))
-        }
-        None => json!({ "key": text(&key) }),
-    };
+#[derive(Serialize)]
+struct PageJson<'a> {
+    count: usize,
+    results: &'a [ResultJson<'a>],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cursor: Option<String>,
+}
+
+fn result(RangeResult { key, term, object }: &RangeResult) -> ResultJson<'_> {
+    let status = object.as_ref().map(|object| match object.siblings.len() {
+        1 => StatusCode::OK,
+        _ => StatusCode::MULTIPLE_CHOICES,
+    });
+    let mut json = ResultJson::of_key(key, status, object.as_ref());
     if let Some(term) = term {
-        fields["term"] = text(&term);
+        json.set("term", text(term));
     }
-    fields
+    json
 }

@@ -25,6 +25,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use hyper::body::{Body as _, Incoming};
+use rondel_core::request::take_row_memory;
 use rondel_proto::riak::{
     ErrorCode,
     http::{BucketPath, Resource},
@@ -183,25 +184,28 @@ impl Route {
         }
     }
 
-    /// Returns the bucket and the key of the value that the route names.
-    fn key(&self) -> Option<(&[u8], &[u8])> {
+    /// Returns the bucket from which the route may read many rows.
+    fn bucket_of_rows(&self) -> Option<&[u8]> {
         match self {
-            Self::Riak(Resource::Object(path, key) | Resource::DataType(path, Some(key))) => {
-                Some((&path.name, key))
-            }
-            Self::Batch(BatchResource { path, .. }) | Self::Range(path) => Some((&path.name, b"")),
+            Self::Batch(BatchResource { path, .. }) | Self::Range(path) => Some(&path.name),
             _ => None,
         }
     }
 
     async fn serve(self, asked: &ParsedRequest<'_>, upload: &mut Upload) -> Result<Response, Refusal> {
         let is_read = self.is_read(asked);
-        let slot = match self.key().filter(|_| is_read) {
-            Some((bucket, key)) => Some(asked.http.reads.enter(&asked.who, bucket, key).await),
+        let slot = match self.bucket_of_rows().filter(|_| is_read) {
+            Some(bucket) => Some(asked.http.reads.enter(&asked.who, bucket, b"").await),
             None => None,
         };
 
+        let mut row_charge = None;
         let response = match self {
+            Self::Riak(resource @ (Resource::Object(..) | Resource::DataType(..))) if is_read => {
+                let response;
+                (response, row_charge) = take_row_memory(pin!(serve(asked, resource, upload))).await;
+                response
+            }
             Self::Riak(resource) => serve(asked, resource, upload).await,
             // Boxed, so that a search or a batch does not enlarge the future of every request.
             Self::Search(resource) => Box::pin(search::serve(asked, resource, upload)).await,
@@ -221,7 +225,10 @@ impl Route {
             return Ok(response);
         }
 
-        body::park(&asked.memory, response).await.map_err(|error| match is_read {
+        asked.memory.hold_row(row_charge);
+        let parked = body::park(&asked.memory, response).await;
+        asked.memory.hold_row(None);
+        parked.map_err(|error| match is_read {
             true => Refusal::from(error),
             false => Refusal::from(error).with_code(ErrorCode::OutcomeUnknown),
         })

@@ -8,7 +8,7 @@ use crate::{
     admission::{Metered as _, RequestContext},
 };
 use axum::{
-    body::Body,
+    body::{Body, HttpBody as _},
     http::{HeaderMap, HeaderValue, StatusCode, header},
     response::Response,
 };
@@ -94,6 +94,24 @@ pub(super) fn all(
     response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
     describe(response.headers_mut(), &validators, &fetched.context, now_ms);
     Ok(response)
+}
+
+/// Turns a response that was made without the values into that of `HEAD`, which states the length with them.
+pub(super) fn with_length_of_values(response: Response, omitted_bytes: u64) -> Response {
+    let is_multipart = |media_type: &HeaderValue| media_type.as_bytes().starts_with(b"multipart/");
+    let has_values = match response.status() {
+        StatusCode::MULTIPLE_CHOICES => {
+            response.headers().get(header::CONTENT_TYPE).is_some_and(is_multipart)
+        }
+        status => status == StatusCode::OK,
+    };
+    if !has_values || omitted_bytes == 0 {
+        return response;
+    }
+
+    let (mut head, body) = response.into_parts();
+    head.headers.insert(header::CONTENT_LENGTH, (body.size_hint().lower() + omitted_bytes).into());
+    Response::from_parts(head, Body::empty())
 }
 
 /// Adds the headers that every response with an object has.

@@ -99,7 +99,7 @@ async fn run(asked: &ParsedRequest<'_>, transaction: Transact) -> Result<Respons
     };
 
     let results = names.iter().zip(results).map(|([.., key], (result, sum))| {
-        let mut result = batch::result(key, &Ok(Some(result)));
+        let mut result = json!(batch::ResultJson::new(key, &Ok(Some(result))));
         if let Some(sum) = sum {
             result["sum"] = sum.to_string().into();
         }

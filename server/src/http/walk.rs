@@ -20,6 +20,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use rondel_kv::Fetched;
 use rondel_proto::riak::http::{BucketPath, Step};
+use rondel_spool::SpoolError;
 use std::{collections::BTreeSet, mem};
 
 /// The most steps of a walk.
@@ -76,6 +77,10 @@ pub(super) async fn get(
                 let left = bytes_left.checked_sub(header_bytes + part.1.len());
                 bytes_left =
                     left.ok_or_else(|| too_much(&format!("{} bytes", http.limits.body_bytes_max)))?;
+                // The parts wait here for the other reads.
+                if !asked.memory.try_reserve(http.limits.body_bytes_max - bytes_left) {
+                    return Err(SpoolError::Full.into());
+                }
                 meter.count_sent(part.1.len() as u64);
                 parts.push(part);
             }

@@ -31,7 +31,7 @@ pub(crate) use error::{Error, Side};
 pub(crate) use feeds::{FailedChanges, FeedPage, REJECTIONS_MAX, RetryScope};
 pub(crate) use lists::{Buckets, Keys, Preflist};
 pub(crate) use map_reduce::engine;
-pub(crate) use objects::{Delete, FoundValue, Get, Put, Touch};
+pub(crate) use objects::{Delete, FoundValue, Get, GetIfSmall, Head, Put, Touch};
 pub(crate) use prefetch::{Prefetch, ScanObjects};
 pub(crate) use props::{BucketProps, ResetBucketProps, SetBucketProps, SetTypeProps, TypeProps};
 pub(crate) use queries::{KeysFrom, Query, has_terms, is_bucket_index};

@@ -71,6 +71,49 @@ impl Operation for Get {
     }
 }
 
+/// Reads an object, or returns `None` if it is large. Only plain buckets can tell that in advance.
+pub(crate) struct GetIfSmall(pub(crate) Get);
+
+impl Operation for GetIfSmall {
+    type Answer = Option<Option<Fetched>>;
+
+    fn needs(&self) -> Needs<'_> {
+        self.0.needs()
+    }
+
+    async fn run(self, on: &Services) -> Result<Self::Answer, Error> {
+        let Self(get) = self;
+        let props = on.props(&get.bucket)?;
+        if props.datatype.is_some() || props.is_consistent() {
+            return Ok(Some(get.run(on).await?.and_then(FoundValue::object)));
+        }
+        Ok(on.kv.get_if_small(&get.bucket, &get.key, get.reads.in_bucket(&props)?.into()).await?)
+    }
+}
+
+/// Reads an object, and returns the length of each value that it has left out.
+pub(crate) struct Head(pub(crate) Get);
+
+impl Operation for Head {
+    type Answer = (Option<Fetched>, Vec<u64>);
+
+    fn needs(&self) -> Needs<'_> {
+        self.0.needs()
+    }
+
+    async fn run(self, on: &Services) -> Result<Self::Answer, Error> {
+        let Self(get) = self;
+        let props = on.props(&get.bucket)?;
+        if props.datatype.is_some() || props.is_consistent() {
+            return Ok((get.run(on).await?.and_then(FoundValue::object), Vec::new()));
+        }
+
+        let options = get.reads.in_bucket(&props)?.into();
+        let (fetched, lengths) = on.kv.head(&get.bucket, &get.key, options).await?.unzip();
+        Ok((fetched, lengths.unwrap_or_default()))
+    }
+}
+
 /// Writes an object. Without a key, the server generates one.
 pub(crate) struct Put {
     pub(crate) bucket: Bucket,

@@ -47,6 +47,11 @@ pub struct RangeResult {
 }
 
 impl Server {
+    /// Returns the limit of a response with many objects.
+    pub(crate) fn response_budget(&self, who: &Principal) -> ResponseBudget {
+        ResponseBudget::new(self.node.transfers.as_ref(), who)
+    }
+
     /// Reads a page. `reads` replaces the request's quorums and timeout.
     pub(crate) async fn read_range(
         &self,
@@ -108,7 +113,7 @@ impl Server {
         scan: &RangeScan,
         matches: &[Match],
     ) -> Result<Vec<Option<Fetched>>, Error> {
-        let budget = &ResponseBudget::default();
+        let budget = &self.response_budget(who);
         let read = |index: usize| async move {
             let get = Get { key: matches[index].key.clone(), ..template.clone() };
             // The range's own request pays for the first value, or the lowest rate limit would allow none.
@@ -118,7 +123,7 @@ impl Server {
                 found.and_then(FoundValue::object).filter(|object| scan.is_current(&matches[index], object));
 
             // Later reads may finish first, but a page can't do without its first object.
-            if object.as_ref().is_some_and(|object| !budget.admit(object)) && index > 0 {
+            if object.as_ref().is_some_and(|object| !budget.admit_if(object, index == 0)) {
                 meter.forget();
                 return Ok(None);
             }

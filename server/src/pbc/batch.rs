@@ -47,7 +47,7 @@ fn outcome(result: &RondelBatchResult) -> Outcome {
 
 /// Runs the items of a batch.
 pub(super) async fn run(service: &KvService, who: &Principal, request: RondelBatchReq) -> RondelBatchResp {
-    let budget = &ResponseBudget::default();
+    let budget = &service.server.response_budget(who);
     let get = |item: Bytes| async move { service.get_within(who, decode(item)?, Some(budget)).await };
     let gets = read_all(request.gets, budget, None, get).await;
     let puts = request.puts.into_iter().map(keyed).collect();

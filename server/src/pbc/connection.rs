@@ -36,6 +36,7 @@ use rondel_proto::riak::{
     ring::{self, RondelRingReq},
     transaction::{RondelTransactionReq, TransactionOp, TransactionOutcome},
 };
+use rondel_spool::RowCharge;
 use std::{io, pin::pin, time::Instant};
 
 /// A streamed response is flushed in chunks of about this size.
@@ -111,8 +112,10 @@ pub(super) struct Connection<'a, S> {
     logins_left: u8,
     /// The memory of the current request, if its frame is large.
     memory: Option<RequestMemory>,
-    /// The current request's part of its client's read window, if it reads values.
+    /// The current request's part of its client's read window, if it reads many rows.
     read_slot: Option<ReadSlot<'a>>,
+    /// The memory of the large row from which the current response was made.
+    row_charge: Option<RowCharge>,
     received: BytesMut,
     out: BytesMut,
     client_id: Bytes,
@@ -143,6 +146,7 @@ impl<'a, S: PbService> Connection<'a, S> {
             logins_left: LOGINS_MAX,
             memory: None,
             read_slot: None,
+            row_charge: None,
             received: BytesMut::new(),
             out: BytesMut::new(),
             client_id: Bytes::from_static(&[0; 4]),
@@ -349,12 +353,14 @@ impl<'a, S: PbService> Connection<'a, S> {
             Code::RpbSetClientIdReq => self.set_client_id(&pbc::decode(payload)?)?,
             Code::RpbGetReq => {
                 let request: RpbGetReq = pbc::decode(payload)?;
-                self.read_slot = Some(self.shared.reads.enter(who, &request.bucket, &request.key).await);
-                self.put(&service.get(who, request).await?)?;
+                let response = self.read_row(pin!(service.get(who, request))).await?;
+                self.put(&response)?;
             }
             Code::RpbPutReq => {
                 let number = attempt::of_put(&payload);
+                let is_large = payload.len() > RequestMemory::SMALL_BYTES;
                 let request: RpbPutReq = pbc::decode(payload)?;
+                let request = if is_large { with_own_fields(request)? } else { request };
                 let id = request.request_id.clone().and_then(|id| request_id(id).ok());
                 let origin = self.origin().with_id(id).with_attempt(number);
 
@@ -371,8 +377,8 @@ impl<'a, S: PbService> Connection<'a, S> {
             }
             Code::DtFetchReq => {
                 let request: DtFetchReq = pbc::decode(payload)?;
-                self.read_slot = Some(self.shared.reads.enter(who, &request.bucket, &request.key).await);
-                self.put(&service.fetch(who, request).await?)?;
+                let response = self.read_row(pin!(service.fetch(who, request))).await?;
+                self.put(&response)?;
             }
             Code::DtUpdateReq => {
                 let request = pbc::decode(payload)?;
@@ -473,7 +479,7 @@ impl<'a, S: PbService> Connection<'a, S> {
         payload: Bytes,
         stopping: &mut (impl Future<Output = ()> + Unpin),
     ) -> Result<(), Refusal> {
-        let is_large = payload.len() > RequestMemory::SMALL_BYTES;
+        let is_large = self.memory.is_some();
         let mut request = RondelPollReq::read(payload).map_err(RiakError::invalid)?;
         // A large request has reserved memory, which it must not hold while it waits.
         if is_large {
@@ -666,4 +672,13 @@ impl<'a, S: PbService> Connection<'a, S> {
         self.is_streaming = true;
         self.send().await
     }
+}
+
+/// Copies all fields but the value out of their frame, which is then freed as soon as the value is.
+#[cold]
+fn with_own_fields(mut request: RpbPutReq) -> Result<RpbPutReq, DecodeError> {
+    let value = std::mem::take(&mut request.content.value);
+    let mut copy: RpbPutReq = pbc::decode(prost::Message::encode_to_vec(&request).into())?;
+    copy.content.value = value;
+    Ok(copy)
 }

@@ -40,7 +40,7 @@ use std::{sync::Arc, time::Duration};
 
 /// Handles Protocol Buffers requests on a node.
 pub struct KvService {
-    server: Server,
+    pub(super) server: Server,
     node: Bytes,
     impairment: crate::impairment::ImpairmentCache,
 }

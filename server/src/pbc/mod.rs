@@ -49,7 +49,7 @@ use rondel_proto::riak::{
     ring::{self, RondelRingReq, RondelRingResp},
     transaction::{REQUEST_CODE as TRANSACTION_CODE, RondelTransactionReq, RondelTransactionResp},
 };
-use rondel_spool::{Budget, Spool};
+use rondel_spool::Budget;
 use std::{
     future::{Future, ready},
     sync::Arc,
@@ -343,6 +343,12 @@ pub struct PbLimits {
     pub transfer: Duration,
 }
 
+impl PbLimits {
+    fn budget_bytes(&self) -> usize {
+        self.frames_bytes_max.max(self.frame_bytes_max)
+    }
+}
+
 impl Default for PbLimits {
     fn default() -> Self {
         Self {
@@ -397,9 +403,9 @@ pub async fn serve_with<S: PbService>(
     stop: watch::Receiver<bool>,
 ) {
     let env = node.cluster.env().clone();
-    let spool = node.spool.clone();
+    let budget = node.transfer_budget(limits.budget_bytes());
     let listeners = node.listeners.clone();
-    Shared::new(env, service, node.guard.clone(), spool, listeners, limits, metrics)
+    Shared::new(env, service, node.guard.clone(), budget, listeners, limits, metrics)
         .serve(listener, stop)
         .await;
 }
@@ -414,9 +420,9 @@ pub async fn serve<S: PbService>(
     metrics: PbMetrics,
     stop: watch::Receiver<bool>,
 ) {
-    let spool = guard.attached().spool.clone();
+    let budget = Arc::new(Budget::new(limits.budget_bytes(), guard.attached().spool.clone()));
     let listeners = guard.attached().listeners.clone();
-    Shared::new(env, service, guard, spool, listeners, limits, metrics).serve(listener, stop).await;
+    Shared::new(env, service, guard, budget, listeners, limits, metrics).serve(listener, stop).await;
 }
 
 impl<S: PbService> Shared<S> {
@@ -424,12 +430,11 @@ impl<S: PbService> Shared<S> {
         env: Env,
         service: S,
         guard: Guard,
-        spool: Option<Spool>,
+        budget: Arc<Budget>,
         listeners: BoundListeners,
         limits: PbLimits,
         metrics: PbMetrics,
     ) -> Arc<Self> {
-        let budget = Arc::new(Budget::new(limits.frames_bytes_max.max(limits.frame_bytes_max), spool));
         let reads = ReadWindows::new(&env);
         Arc::new(Self {
             env,
@@ -456,6 +461,7 @@ impl<S: PbService> Shared<S> {
             name: "Protocol Buffers connection",
             connections_max: self.limits.connections_max,
             idlers: Arc::clone(&self.idlers),
+            crowd: self.budget.crowd().clone(),
             no_place: no_place.freeze(),
             connections: self.metrics.connections.clone(),
             refused: self.metrics.connections_refused.clone(),

@@ -3,16 +3,15 @@
 //! Keys come from the key index, page by page. Small objects are prefetched in batches where that is possible, and
 //! each other object is read by a get. Either way, acknowledged writes are included.
 //!
-//! The read-ahead of gets is limited by a memory budget, and pauses while the client does not read. Sizes are known only
-//! after the read, so the first large objects among small ones may exceed the budget. A client can resume after any
-//! key, on any node.
+//! Small objects are read ahead, which pauses while the client does not read. Large ones are read one at a time. A client
+//! can resume after any key, on any node.
 
 mod unordered;
 
 use super::{contents::contents, index::refuse_coverage};
 use crate::{
     admission::{Metered as _, RequestContext},
-    operations::{Error, Fetch, FoundValue, Get, KeysFrom, Prefetch, Principal, Server},
+    operations::{Error, Fetch, FoundValue, Get, GetIfSmall, KeysFrom, Prefetch, Principal, Server},
     riak::{RawReadQuorums, bucket, timeout},
 };
 use bytes::Bytes;
@@ -23,20 +22,19 @@ use futures_util::{
 };
 use rondel_kv::{Bucket, DEFAULT_TYPE, Fetched, Prefetched, QueryOptions};
 use rondel_proto::riak::{RiakError, messages::*};
-use std::sync::{
-    Arc,
-    atomic::{AtomicU32, Ordering},
+use rondel_spool::RowBudget;
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The most objects in the read-ahead window.
 const AHEAD_MAX: usize = 128;
-/// The memory budget of the read-ahead window. A larger object takes all of it.
-const AHEAD_KIB: u32 = 16 << 10;
 /// The most objects in one part of the response.
 const PART_MAX: usize = 256;
-/// The least reservation for an object.
-const OBJECT_KIB_MIN: u32 = 128;
 /// The fewest keys for which a prefetch pays. It begins with a question to every member.
 const PREFETCH_KEYS_MIN: usize = 256;
 
@@ -65,45 +63,71 @@ enum Entry {
     Counter(Bytes),
 }
 
-/// An object with its memory reservation.
-type ReservedObject = (RpbIndexObject, Option<OwnedSemaphorePermit>);
+/// The result of reading ahead.
+enum Ahead {
+    Object(RpbIndexObject),
+    /// An object that may be large, and is read only when it is next. A slow client would keep its memory from others.
+    Deferred(Bytes),
+}
 
 struct ObjectPages {
-    found: BoxStream<'static, Result<ReservedObject, RiakError>>,
+    reader: Reader,
+    found: BoxStream<'static, Result<Ahead, RiakError>>,
+    /// What has been taken from `found`, and not yet sent.
+    ready: VecDeque<Ahead>,
     /// The number of objects still wanted; `None` for all.
     left: Option<usize>,
     last: Option<Bytes>,
 }
 
 impl ObjectPages {
-    /// Returns the next part: all objects that are ready, and at least one.
+    /// Returns the next part: a deferred object, or else all objects that are ready, and at least one.
     async fn next(mut self) -> Result<(RpbCSBucketResp, Option<Self>), RiakError> {
-        let most = self.left.map_or(PART_MAX, |left| left.min(PART_MAX));
-        let ready = match most {
-            0 => None,
-            most => (&mut self.found).try_ready_chunks(most).next().await,
-        };
-        let Some(ready) = ready else {
-            let continuation = self.last.filter(|_| self.left == Some(0));
-            return Ok((
-                RpbCSBucketResp { done: Some(true), continuation, ..RpbCSBucketResp::default() },
-                None,
-            ));
-        };
-        let ready = match ready {
-            Ok(ready) => ready,
-            Err(TryReadyChunksError(ready, error)) if ready.is_empty() => return Err(error),
-            // The objects before an error are sent first, so that a client under a rate limit makes progress.
-            Err(TryReadyChunksError(ready, error)) => {
-                self.found = stream::iter([Err(error)]).boxed();
-                ready
+        let mut objects = Vec::new();
+        while objects.is_empty() {
+            if self.ready.is_empty() && !self.take_ready().await? {
+                let continuation = self.last.filter(|_| self.left == Some(0));
+                let done = RpbCSBucketResp { done: Some(true), continuation, ..RpbCSBucketResp::default() };
+                return Ok((done, None));
             }
-        };
 
-        let objects: Vec<_> = ready.into_iter().map(|(object, _)| object).collect();
+            while let Some(next) = self.ready.pop_front() {
+                match next {
+                    Ahead::Object(object) => objects.push(object),
+                    Ahead::Deferred(key) if objects.is_empty() => {
+                        objects.extend(self.reader.read(key).await?);
+                        break;
+                    }
+                    deferred => {
+                        self.ready.push_front(deferred);
+                        break;
+                    }
+                }
+            }
+        }
+
         self.left = self.left.map(|left| left - objects.len());
         self.last = objects.last().map(|object| object.key.clone());
         Ok((RpbCSBucketResp { objects, ..RpbCSBucketResp::default() }, Some(self)))
+    }
+
+    /// Waits for the next results of reading ahead. Returns false if no more exist or are wanted.
+    async fn take_ready(&mut self) -> Result<bool, RiakError> {
+        let ready = match self.left.map_or(PART_MAX, |left| left.min(PART_MAX)) {
+            0 => None,
+            most => (&mut self.found).try_ready_chunks(most).next().await,
+        };
+        match ready {
+            None => return Ok(false),
+            Some(Ok(ready)) => self.ready = ready.into(),
+            Some(Err(TryReadyChunksError(ready, error))) if ready.is_empty() => return Err(error),
+            // The objects before an error are sent first, so that a client under a rate limit makes progress.
+            Some(Err(TryReadyChunksError(ready, error))) => {
+                self.found = stream::iter([Err(error)]).boxed();
+                self.ready = ready.into();
+            }
+        }
+        Ok(true)
     }
 }
 
@@ -120,9 +144,8 @@ struct Reader {
     may_prefetch: bool,
     /// An unordered fold has delivered the keys up to this one in storage order.
     last_scanned: Option<Bytes>,
-    room: Arc<Semaphore>,
-    /// The estimated size of the next object.
-    next_kib: Arc<AtomicU32>,
+    /// Whether the latest object was large, and so the next probably is.
+    was_large: Arc<AtomicBool>,
 }
 
 impl Reader {
@@ -132,11 +155,15 @@ impl Reader {
             refuse_coverage(request.cover_context.as_ref())?;
         }
 
+        let bucket = bucket(request.r#type.clone(), request.bucket.clone())?;
+        // A consistent read can't leave out a large value, so the first objects must show their size.
+        let was_large = Arc::new(AtomicBool::new(server.is_consistent(&bucket)));
+
         Ok(Self {
             last_scanned: last_scanned.filter(|key| !key.is_empty()),
             server: server.clone(),
             who: who.clone(),
-            bucket: bucket(request.r#type.clone(), request.bucket.clone())?,
+            bucket,
             reads: RawReadQuorums {
                 r: request.r,
                 timeout: timeout(request.timeout),
@@ -147,9 +174,7 @@ impl Reader {
             may_prefetch: request.only_keys != Some(true)
                 && request.r.is_none()
                 && request.max_results.is_none(),
-            room: Arc::new(Semaphore::new(AHEAD_KIB as usize)),
-            // Read few objects at once until their size is known.
-            next_kib: Arc::new(AtomicU32::new(AHEAD_KIB / 4)),
+            was_large,
         })
     }
 
@@ -164,22 +189,23 @@ impl Reader {
         entries: BoxStream<'static, Result<Entry, RiakError>>,
         left: Option<usize>,
     ) -> ResponseParts {
+        let reader = self.clone();
         let read = move |entry: Result<Entry, RiakError>| match entry {
             Ok(Entry::Prefetched(key, fetched)) => {
-                ready(Ok(Some((index_object(key, fetched), None)))).left_future()
+                ready(Ok(Some(Ahead::Object(index_object(key, fetched))))).left_future()
             }
             Ok(Entry::Unread(key)) => {
                 let reader = self.clone();
-                async move { reader.read(key).await }.boxed().right_future()
+                async move { reader.read_ahead(key).await }.boxed().right_future()
             }
             Ok(Entry::Counter(key)) => {
                 let reader = self.clone();
-                async move { reader.counter(key).await }.boxed().right_future()
+                async move { Ok(reader.counter(key).await?.map(Ahead::Object)) }.boxed().right_future()
             }
             Err(error) => ready(Err(error)).left_future(),
         };
         let found = entries.map(read).buffered(AHEAD_MAX).try_filter_map(async |object| Ok(object));
-        let pages = ObjectPages { found: found.boxed(), left, last: None };
+        let pages = ObjectPages { reader, found: found.boxed(), ready: VecDeque::new(), left, last: None };
         stream::try_unfold(Some(pages), async |pages| match pages {
             Some(pages) => pages.next().await.map(Some),
             None => Ok(None),
@@ -253,38 +279,59 @@ impl Reader {
         Ok((page.matches.into_iter().map(|found| found.key).collect(), page.continuation.map(Some)))
     }
 
-    /// Reads an object once memory is available. Returns `None` if it has been deleted meanwhile.
-    async fn read(&self, key: Bytes) -> Result<Option<ReservedObject>, RiakError> {
+    /// Reads an object unless it is large, or the latest was. Returns `None` if it has been deleted meanwhile.
+    async fn read_ahead(&self, key: Bytes) -> Result<Option<Ahead>, RiakError> {
         if self.only_keys {
-            return Ok(Some((RpbIndexObject { key, ..RpbIndexObject::default() }, None)));
+            return Ok(Some(Ahead::Object(RpbIndexObject { key, ..RpbIndexObject::default() })));
         }
-        let expected = self.next_kib.load(Ordering::Relaxed);
-        // The semaphore is fair, so the object that is needed next never waits behind later ones.
-        let held = Arc::clone(&self.room).acquire_many_owned(expected).await;
-        let held = held.map_err(|_| RiakError::Overload)?;
-        let asked = Get { bucket: self.bucket.clone(), key: key.clone(), reads: self.reads, head: false };
-        let (found, meter) = self.server.ask(&self.who, asked).await?;
-        let object = found.and_then(FoundValue::object).filter(|object| !object.is_deleted());
-        let Some(fetched) = object else { return self.counter(key).await };
-        let bytes = value_bytes(&fetched);
-        let kib = u32::try_from(bytes >> 10).unwrap_or(u32::MAX).clamp(OBJECT_KIB_MIN, AHEAD_KIB);
-        // The estimate grows at once, and shrinks gradually.
-        self.next_kib.store(kib.max(expected / 2), Ordering::Relaxed);
-        Ok(Some((index_object(key, fetched.metered(meter)), Some(held))))
+        if self.was_large.load(Ordering::Relaxed) {
+            return Ok(Some(Ahead::Deferred(key)));
+        }
+
+        let (found, meter) = self.server.ask(&self.who, GetIfSmall(self.get(&key))).await?;
+        let Some(found) = found else {
+            meter.forget();
+            self.was_large.store(true, Ordering::Relaxed);
+            return Ok(Some(Ahead::Deferred(key)));
+        };
+        Ok(self.entry(key, found, meter).await?.map(Ahead::Object))
+    }
+
+    /// Reads an object of any size. Returns `None` if it has been deleted meanwhile.
+    async fn read(&self, key: Bytes) -> Result<Option<RpbIndexObject>, RiakError> {
+        let (found, meter) = self.server.ask(&self.who, self.get(&key)).await?;
+        self.entry(key, found.and_then(FoundValue::object), meter).await
+    }
+
+    fn get(&self, key: &Bytes) -> Get {
+        Get { bucket: self.bucket.clone(), key: key.clone(), reads: self.reads, head: false }
+    }
+
+    async fn entry(
+        &self,
+        key: Bytes,
+        found: Option<Fetched>,
+        meter: RequestContext,
+    ) -> Result<Option<RpbIndexObject>, RiakError> {
+        let Some(fetched) = found.filter(|object| !object.is_deleted()) else {
+            return self.counter(key).await;
+        };
+        self.was_large.store(value_bytes(&fetched) > RowBudget::SMALL_BYTES, Ordering::Relaxed);
+        Ok(Some(index_object(key, fetched.metered(meter))))
     }
 
     /// Returns the entry for a key that holds a counter, if those are wanted. A keys-only request skips the read.
-    async fn counter(&self, key: Bytes) -> Result<Option<ReservedObject>, RiakError> {
+    async fn counter(&self, key: Bytes) -> Result<Option<RpbIndexObject>, RiakError> {
         let object = RpbIndexObject { key: key.clone(), ..RpbIndexObject::default() };
         if self.only_keys {
-            return Ok(Some((object, None)));
+            return Ok(Some(object));
         }
         if !self.also_counters || self.bucket.kind() != DEFAULT_TYPE {
             return Ok(None);
         }
         let asked = Fetch { bucket: self.bucket.clone(), key, reads: self.reads };
         let ((_, counter), _) = self.server.ask(&self.who, asked).await?;
-        Ok(counter.map(|_| (object, None)))
+        Ok(counter.map(|_| object))
     }
 }
 

@@ -1,11 +1,12 @@
 //! The JSON of batches over HTTP. A byte string is a JSON string or `{"base64":"…"}`, in requests and in responses.
 
-use super::{base64, pairs::Json};
-use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use super::pairs::Json;
+use base64::{Engine as _, display::Base64Display, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use rondel_core::proto::id::RequestId;
 use rondel_kv::{Content, Link};
 use rondel_proto::riak::batch::ITEMS_MAX;
+use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
@@ -180,23 +181,55 @@ fn from_base64(text: &[u8]) -> Result<Vec<u8>, String> {
     BASE64.decode(text).map_err(|error| format!("not Base64: {error}"))
 }
 
-/// Converts bytes to JSON of at most twice their length. Most control characters would take six bytes in a string.
+/// Bytes as JSON of at most twice their length. Serializing them makes no copy.
+#[derive(Clone, Copy)]
+struct Text<'a>(&'a [u8]);
+
+impl Serialize for Text<'_> {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        // Most control characters would take six bytes in a string.
+        let has_controls = self.0.iter().any(|byte| *byte < b' ' && !b"\t\n\r".contains(byte));
+        match std::str::from_utf8(self.0) {
+            Ok(text) if !has_controls => out.serialize_str(text),
+            _ => out.collect_map([("base64", format_args!("{}", Base64Display::new(self.0, &BASE64)))]),
+        }
+    }
+}
+
+/// A sibling with the fields that an item of a batch put has. It borrows the value.
+#[derive(Serialize)]
+pub(crate) struct ContentJson<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<Text<'a>>,
+    #[serde(flatten)]
+    others: Value,
+}
+
+impl<'a> ContentJson<'a> {
+    pub(crate) fn new(content: &'a Content) -> Self {
+        match content.tombstone {
+            true => Self { value: None, others: json!({ "deleted": true }) },
+            false => Self { value: Some(Text(&content.value)), others: metadata(content) },
+        }
+    }
+}
+
+/// Converts bytes to JSON of at most twice their length.
 pub(crate) fn text(bytes: &[u8]) -> Value {
-    let has_controls = bytes.iter().any(|byte| *byte < b' ' && !b"\t\n\r".contains(byte));
-    if has_controls { json!({ "base64": base64(bytes) }) } else { super::text(bytes) }
+    json!(Text(bytes))
 }
 
 /// Converts a sibling to the fields that an item of a batch put has.
 pub(crate) fn content(content: &Content) -> Value {
-    if content.tombstone {
-        return json!({ "deleted": true });
-    }
+    json!(ContentJson::new(content))
+}
+
+fn metadata(content: &Content) -> Value {
     let part = |part: &Option<Vec<u8>>| text(part.as_deref().unwrap_or_default());
     let pair = |(name, value): &Pair| json!([text(name), part(value)]);
     let link = |link: &Link| json!([part(&link.bucket), part(&link.key), part(&link.tag)]);
     let list = |list: Vec<Value>| (!list.is_empty()).then_some(Value::Array(list));
     let fields = [
-        ("value", Some(text(&content.value))),
         ("content_type", content.content_type.as_deref().map(text)),
         ("charset", content.charset.as_deref().map(text)),
         ("content_encoding", content.content_encoding.as_deref().map(text)),

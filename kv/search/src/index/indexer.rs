@@ -30,11 +30,8 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// A new segment ends after this many rows, or once they and their documents take this much memory.
+/// A new segment ends after this many rows, or once they and their documents fill the memory of a batch.
 const SEGMENT_ROWS_MAX: usize = 8_192;
-const SEGMENT_BYTES_MAX: usize = 48 << 20;
-/// Indexing pauses while the segments in memory are larger, which happens if the disk is slow or full.
-const MEMORY_BYTES_MAX: u64 = 32 << 20;
 /// How often the segments in memory are written, and the manifest is saved.
 const SAVE_PERIOD: Duration = Duration::from_secs(30);
 /// How often the sums are checked, which finds rows that were lost or dropped without a report.
@@ -173,7 +170,7 @@ impl<V: Searchable> Indexer<V> {
                 }
                 save_at = env.now() + SAVE_PERIOD;
             }
-            let has_room = self.segments.memory_bytes() < MEMORY_BYTES_MAX;
+            let has_room = self.segments.memory_bytes() < self.context.limits.unwritten_bytes;
             let mut is_busy = false;
             if has_room {
                 if index.due().is_some_and(|due| due <= env.now()) {
@@ -227,7 +224,7 @@ impl<V: Searchable> Indexer<V> {
                 LocalRow::Absent => replaced.extend(indexed),
             }
             repaired.push(key);
-            if added.len() >= SEGMENT_ROWS_MAX || bytes >= SEGMENT_BYTES_MAX {
+            if added.len() >= SEGMENT_ROWS_MAX || bytes >= self.context.limits.batch_bytes {
                 self.add(&mut std::mem::take(&mut added), std::mem::take(&mut replaced))?;
                 bytes = 0;
                 self.wait_for_room().await?;
@@ -268,7 +265,7 @@ impl<V: Searchable> Indexer<V> {
     async fn wait_for_room(&mut self) -> Result<(), Fault> {
         loop {
             self.start_merges();
-            let is_full = self.segments.memory_bytes() >= MEMORY_BYTES_MAX;
+            let is_full = self.segments.memory_bytes() >= self.context.limits.unwritten_bytes;
             let merged = match self.merges.next().now_or_never() {
                 Some(Some(merged)) => merged,
                 _ if !is_full => return Ok(()),
@@ -342,7 +339,7 @@ impl<V: Searchable> Indexer<V> {
             let merge = match slot {
                 _ if self.merging[slot].is_some() => None,
                 0 => Merge::of_memory(self.segments.entries(), std::mem::take(&mut self.wants_flush)),
-                _ => Merge::of_files(self.segments.entries()),
+                _ => Merge::of_files(self.segments.entries(), self.context.limits.merge_bytes),
             };
             let Some(merge) = merge.map(Arc::new) else { continue };
             let (env, files, number) = (self.context.env.clone(), self.files.clone(), self.new_number());

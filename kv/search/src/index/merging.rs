@@ -14,8 +14,6 @@ const FAN_IN: usize = 8;
 const FLUSH_BYTES: u64 = 8 << 20;
 /// Files below this size count as similar.
 const FILE_FLOOR_BYTES: u64 = 256 << 10;
-/// A merge holds its output in memory, so this bounds its inputs.
-const MERGE_BYTES_MAX: u64 = 128 << 20;
 
 /// A merge. At most one of segments in memory, and one of files, runs at a time.
 pub(super) struct Merge {
@@ -31,21 +29,22 @@ impl Merge {
         if !young.is_empty() && (flush || bytes >= FLUSH_BYTES) {
             return Some(Self { inputs: young.into_iter().cloned().collect(), writes_file: true });
         }
-        Some(Self { inputs: full_tier(young, Entry::live_docs)?, writes_file: false })
+        Some(Self { inputs: full_tier(young, Entry::live_docs, u64::MAX)?, writes_file: false })
     }
 
     /// Chooses a merge of files: a full tier, or else one that is borrowed or has a third of its documents deleted.
-    pub(super) fn of_files(entries: &[Entry]) -> Option<Self> {
+    pub(super) fn of_files(entries: &[Entry], bytes_max: u64) -> Option<Self> {
         let files = || entries.iter().filter(|entry| entry.storage != Storage::Memory);
-        let small = files().filter(|entry| live_bytes(entry) < MERGE_BYTES_MAX / 2).collect();
+        let small = files().filter(|entry| live_bytes(entry) < bytes_max / 2).collect();
         let inputs =
-            full_tier(small, |entry| live_bytes(entry) / FILE_FLOOR_BYTES * FAN_IN as u64).or_else(|| {
-                let single = files().find(|entry| {
-                    entry.storage == Storage::Borrowed
-                        || entry.live_docs() * 3 <= u64::from(entry.live.segment.docs()) * 2
-                })?;
-                Some(vec![single.clone()])
-            });
+            full_tier(small, |entry| live_bytes(entry) / FILE_FLOOR_BYTES * FAN_IN as u64, bytes_max)
+                .or_else(|| {
+                    let single = files().find(|entry| {
+                        entry.storage == Storage::Borrowed
+                            || entry.live_docs() * 3 <= u64::from(entry.live.segment.docs()) * 2
+                    })?;
+                    Some(vec![single.clone()])
+                });
         Some(Self { inputs: inputs?, writes_file: true })
     }
 
@@ -70,7 +69,7 @@ fn live_bytes(entry: &Entry) -> u64 {
 }
 
 /// Returns segments of the lowest tier that has enough of them. Sizes within a tier differ by at most the fan-in.
-fn full_tier(entries: Vec<&Entry>, size: impl Fn(&Entry) -> u64) -> Option<Vec<Entry>> {
+fn full_tier(entries: Vec<&Entry>, size: impl Fn(&Entry) -> u64, bytes_max: u64) -> Option<Vec<Entry>> {
     let mut tiers = BTreeMap::<u32, Vec<&Entry>>::new();
     for entry in entries {
         tiers.entry(size(entry).max(1).ilog(FAN_IN as u64)).or_default().push(entry);
@@ -80,7 +79,7 @@ fn full_tier(entries: Vec<&Entry>, size: impl Fn(&Entry) -> u64) -> Option<Vec<E
     let mut bytes = 0;
     let fitting = tier.into_iter().take_while(|entry| {
         bytes += live_bytes(entry);
-        bytes <= MERGE_BYTES_MAX
+        bytes <= bytes_max
     });
     Some(fitting.cloned().collect::<Vec<_>>()).filter(|inputs| inputs.len() > 1)
 }

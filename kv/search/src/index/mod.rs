@@ -45,11 +45,35 @@ fn cell_of(position: u64) -> u16 {
     (position >> 48) as u16
 }
 
+/// The memory that one index may use.
+#[derive(Clone, Copy)]
+pub(crate) struct MemoryLimits {
+    /// The documents of a new segment.
+    batch_bytes: usize,
+    /// Indexing pauses while the segments in memory are larger, which happens if the disk is slow or full. It exceeds the size at
+    /// which they are written.
+    unwritten_bytes: u64,
+    /// A merge holds its output in memory, so this bounds its inputs.
+    merge_bytes: u64,
+}
+
+impl MemoryLimits {
+    /// Returns the limits for a node of this much memory.
+    pub(crate) fn of(memory_bytes: u64) -> Self {
+        Self {
+            batch_bytes: usize::try_from(memory_bytes / 64).unwrap_or(usize::MAX).clamp(4 << 20, 48 << 20),
+            unwritten_bytes: (memory_bytes / 32).clamp(16 << 20, 32 << 20),
+            merge_bytes: (memory_bytes / 16).clamp(32 << 20, 128 << 20),
+        }
+    }
+}
+
 /// What the indexers of a node share.
 pub(crate) struct Context {
     pub(crate) env: Env,
     pub(crate) directory: PathBuf,
     pub(crate) disk_reserve_bytes: u64,
+    pub(crate) limits: MemoryLimits,
     pub(crate) registry: Arc<Registry>,
     pub(crate) metrics: Metrics,
 }

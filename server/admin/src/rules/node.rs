@@ -233,7 +233,7 @@ fn of_vitals(name: &str, vitals: &Vitals) -> Vec<Finding> {
             rule,
             format!("{name} closed {} connections: it {has} too many", HumanCount(lately.turned_away)),
             why,
-            "spread the clients over more nodes, and reuse connections; raise the node's open file limit if it is low",
+            "spread the clients over more nodes, and reuse connections; raise the node's open file limit or its memory if they are low",
         );
     }
     if lately.unknown_writes > 0 {

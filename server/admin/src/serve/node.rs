@@ -241,9 +241,9 @@ impl NodeAdmin {
             Some(tap) => MetricsSource::Tap(tap.clone()),
             None => MetricsSource::Text(Arc::new(move || exporter.render())),
         };
-        let sampler = (self.watch.clone(), cluster.clone(), source, dir);
-        env.worker("metrics-sampler").spawn(sampler, move |(watch, cluster, metrics, dir)| {
-            watch.keep(cluster, metrics, dir, link_lag_max_s)
+        let sampler = (self.watch.clone(), cluster.clone(), source, dir, node.services.transfers.clone());
+        env.worker("metrics-sampler").spawn(sampler, move |(watch, cluster, metrics, dir, transfers)| {
+            watch.keep(cluster, metrics, dir, link_lag_max_s, transfers)
         });
 
         cluster.sample_writes(&super::staleness::SAMPLED);

@@ -132,6 +132,7 @@ impl Watch {
         metrics: MetricsSource,
         dir: PathBuf,
         link_lag_max_s: u64,
+        transfers: Option<Arc<rondel_spool::Budget>>,
     ) {
         self.0.lock().vitals.link_lag_max_s = Some(link_lag_max_s);
         let env = cluster.env().clone();
@@ -150,6 +151,10 @@ impl Watch {
                 // Riak's `/stats` reports it, and nobody may be scraping.
                 metrics::with_local_recorder(&**tap, || {
                     metrics::gauge!("process_resident_memory_bytes").set(machine.memory_bytes as f64);
+                    if let Some(budget) = &transfers {
+                        let used_bytes = budget.used_bytes() as f64;
+                        metrics::gauge!("rondel_core_memory_bytes", "part" => "transfers").set(used_bytes);
+                    }
                 });
             }
             metrics.read(|snapshot| {

@@ -85,7 +85,7 @@ pub const KEYS: &[Key] = &[
         name: "node.memory_bytes",
         kind: Kind::Bytes { min: 128 << 20 },
         default: "",
-        about: "The memory from which the default sizes of caches and buffers follow; not a hard limit. Defaults to \
+        about: "The memory within which the node sizes its caches, buffers and connections. Defaults to \
             that of the machine or container. Set it if the node shares its machine.",
     },
     Key {
@@ -557,7 +557,7 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Bytes { min: 16 << 20 },
         default: "",
         about: "Memory for the data of S3 uploads and downloads on this node. Further transfers use temporary files. \
-            Defaults to 1/8 of the memory, at most 256 MiB.",
+            Defaults to 1/16 of the memory, at most 256 MiB.",
     },
     Key {
         name: "s3.key_file",

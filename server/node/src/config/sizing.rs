@@ -8,6 +8,11 @@ use rondel_kv::OBJECT_BYTES_MAX;
 /// the size of one, and must leave over half of the memory to the caches and the other requests.
 const MEMORY_PER_OBJECT: u64 = 32;
 
+/// An idle HTTP connection keeps about 48 KiB, so all connections together take about a third of the memory at most.
+const MEMORY_PER_CONNECTION: u64 = 128 << 10;
+/// More memory for transfers would save few of them from the spool.
+const TRANSFER_BYTES_MAX: usize = 2 << 30;
+
 impl Layers {
     /// Gives the unset numbers of threads and sizes of caches their defaults for `resources`, or for
     /// `node.memory_bytes` if that is set. Call it after the last layer.
@@ -26,11 +31,11 @@ impl Layers {
         self.default_to("store.page_cache_bytes", store.page_cache_bytes as u64);
         self.default_to("store.filter_bytes", store.filter_bytes as u64);
         self.default_to("store.backlog_bytes_max", store.backlog_bytes_max);
-        self.default_to("s3.memory_bytes", buffer_bytes_max(self).clamp(16 << 20, 256 << 20) as u64);
+        self.default_to("s3.memory_bytes", (buffer_bytes_max(self) / 2).clamp(16 << 20, 256 << 20) as u64);
     }
 }
 
-/// Returns the most memory that the machine affords the transfers of one API.
+/// Returns the most memory that the machine affords the transfers of its clients.
 pub(super) fn buffer_bytes_max(layers: &Layers) -> usize {
     maybe_number(layers, "node.memory_bytes").map_or(usize::MAX, |bytes: usize| bytes / 8)
 }
@@ -39,6 +44,17 @@ impl Config {
     /// Returns the size of the largest object that the node's memory affords, if clients may store larger ones.
     pub(crate) fn affordable_object_bytes(&self) -> Option<u64> {
         self.memory_bytes.map(|bytes| bytes / MEMORY_PER_OBJECT).filter(|bytes| *bytes < OBJECT_BYTES_MAX)
+    }
+
+    /// Returns the most connections that the memory affords each of `listeners`.
+    pub(crate) fn affordable_connections(&self, listeners: usize) -> usize {
+        let of_node = self.memory_bytes.and_then(|bytes| usize::try_from(bytes / MEMORY_PER_CONNECTION).ok());
+        (of_node.unwrap_or(usize::MAX) / listeners.max(1)).max(1)
+    }
+
+    /// Returns the memory that the listeners share for large bodies.
+    pub(crate) fn transfer_bytes(&self) -> usize {
+        self.buffer_bytes_max.min(TRANSFER_BYTES_MAX)
     }
 
     /// Returns the memory for the large rows that requests are working on.

@@ -9,7 +9,7 @@ use crate::{
 };
 use bytes::{Buf as _, Bytes, BytesMut};
 use futures_util::StreamExt as _;
-use rondel_core::request::RequestOrigin;
+use rondel_core::request::{RequestOrigin, take_row_memory};
 use rondel_proto::riak::{RiakError, pbc};
 use std::{future::pending, io, mem};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -34,14 +34,14 @@ impl<S> Connection<'_, S> {
     ) -> Result<ReceivedFrame, End> {
         loop {
             if let Some(frame) = pbc::take_frame(&mut self.received, self.shared.limits.frame_bytes_max)? {
-                if frame.payload.len() > KEPT_BYTES_MAX {
+                if frame.payload.len() > self.kept_bytes_max() {
                     self.received = BytesMut::from(&self.received[..]);
                 }
                 return Ok((frame.code, Ok(frame.payload)));
             }
 
             let claimed = pbc::claimed_bytes(&self.received).unwrap_or(0);
-            if claimed > RequestMemory::SMALL_BYTES && self.received.len() >= HEADER_BYTES {
+            if claimed > self.unreserved_bytes() && self.received.len() >= HEADER_BYTES {
                 return Box::pin(self.receive_large(claimed - 1)).await;
             }
             self.read((!self.received.is_empty()).then_some(claimed), stopping).await?;
@@ -62,7 +62,7 @@ impl<S> Connection<'_, S> {
         let mut left = bytes;
         while left > 0 {
             if self.received.is_empty() {
-                self.received.reserve(RequestMemory::SMALL_BYTES);
+                self.received.reserve(self.unreserved_bytes());
                 self.read(Some(bytes), &mut pending()).await?;
             }
             let piece = self.received.split_to(left.min(self.received.len())).freeze();
@@ -139,6 +139,13 @@ impl<S> Connection<'_, S> {
         }
     }
 
+    /// Runs the read of one row, whose memory then stays charged until the response is parked.
+    pub(super) async fn read_row<T>(&mut self, read: impl Future<Output = T>) -> T {
+        let (response, charge) = take_row_memory(read).await;
+        self.row_charge = charge;
+        response
+    }
+
     /// Runs a write to its end. Core does not start it if the connection shows that the client has given up.
     pub(super) async fn run_write<T>(
         &mut self,
@@ -172,17 +179,19 @@ impl<S> Connection<'_, S> {
     /// Sends all pending responses, and frees the request's memory. Responses that find no room are dropped.
     pub(super) async fn send(&mut self) -> Result<(), Refusal> {
         self.read_slot.iter().for_each(|slot| slot.observe(self.out.len()));
-        if self.out.len() > RequestMemory::SMALL_BYTES {
+        if self.out.len() > self.unreserved_bytes() {
             return Box::pin(self.send_large()).await;
         }
 
         self.memory = None;
         self.read_slot = None;
+        self.row_charge = None;
         Ok(self.flush().await?)
     }
 
     async fn send_large(&mut self) -> Result<(), Refusal> {
         let memory = self.memory.take().unwrap_or_else(|| self.new_memory());
+        memory.hold_row(self.row_charge.take());
         let responses = mem::take(&mut self.out).freeze();
         let parked = memory.park(vec![responses]).await;
         self.read_slot = None;
@@ -199,7 +208,7 @@ impl<S> Connection<'_, S> {
         let mut out = mem::take(&mut self.out);
         self.write(&out).await?;
 
-        if out.capacity() <= KEPT_BYTES_MAX {
+        if out.capacity() <= self.kept_bytes_max() {
             out.clear();
             self.out = out;
         }
@@ -226,6 +235,14 @@ impl<S> Connection<'_, S> {
             io::ErrorKind::TimedOut => End::Slow,
             _ => error.into(),
         })
+    }
+
+    fn unreserved_bytes(&self) -> usize {
+        self.shared.budget.crowd().unreserved_bytes()
+    }
+
+    fn kept_bytes_max(&self) -> usize {
+        KEPT_BYTES_MAX.min(self.unreserved_bytes())
     }
 
     fn new_memory(&self) -> RequestMemory {
