@@ -1,13 +1,20 @@
 //! The global allocator, and the release of memory cached by idle threads.
 
+use mimalloc::MiMalloc;
 use std::{
+    alloc::{GlobalAlloc, Layout},
     cell::Cell,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
-/// mimalloc suits a node's pattern of small messages that one thread allocates and another frees.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: NodeAllocator = NodeAllocator;
+
+/// Whether the node has too little memory to keep free pages.
+static IS_SMALL: AtomicBool = AtomicBool::new(false);
+/// A small node returns the pages of a larger block at once. The chunks of S3 objects are smaller, and their pages are soon reused.
+const KEPT_BLOCK_BYTES_MAX: usize = 2 << 20;
 
 /// How often a thread checks whether it is idle.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
@@ -17,6 +24,61 @@ const PARKED_AT_MOST: u32 = 3_000;
 thread_local! {
     /// The time of this thread's last check, and how often it has parked since.
     static PARKED: Cell<(Option<Instant>, u32)> = const { Cell::new((None, 0)) };
+}
+
+/// mimalloc, which suits a node's pattern of small messages that one thread allocates and another frees.
+///
+/// It purges free pages only after a delay, and only when it next frees some. So the copies of a large value would add up although
+/// they do not exist at once.
+struct NodeAllocator;
+
+#[expect(unsafe_code, reason = "an allocator is unsafe to implement")]
+// SAFETY: each call goes to mimalloc with the caller's own guarantees.
+unsafe impl GlobalAlloc for NodeAllocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: as above.
+        unsafe { MiMalloc.alloc(layout) }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: as above.
+        unsafe { MiMalloc.alloc_zeroed(layout) }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
+        // SAFETY: as above.
+        unsafe { MiMalloc.realloc(block, layout, bytes) }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        // SAFETY: as above. The caller gives up the block, so nothing reads its content again.
+        unsafe {
+            if layout.size() > KEPT_BLOCK_BYTES_MAX && IS_SMALL.load(Relaxed) {
+                discard_pages(block, layout.size());
+            }
+            MiMalloc.dealloc(block, layout);
+        }
+    }
+}
+
+/// Returns the whole pages of a block to the system. The block stays mapped.
+///
+/// # Safety
+/// The caller owns the block, which is larger than two pages, and no longer needs its content.
+#[cold]
+#[expect(unsafe_code, reason = "no library has a safe function for it")]
+unsafe fn discard_pages(block: *mut u8, bytes: usize) {
+    /// A multiple of the page size on every supported system.
+    const PAGE_BYTES: usize = 64 << 10;
+
+    let skipped = block.addr().next_multiple_of(PAGE_BYTES) - block.addr();
+    let length = (bytes - skipped) / PAGE_BYTES * PAGE_BYTES;
+    // SAFETY: the range lies within the block. After a failure, the pages only stay until mimalloc purges them.
+    unsafe { libc::madvise(block.add(skipped).cast(), length, libc::MADV_DONTNEED) };
 }
 
 /// Disables transparent huge pages. The allocator requests 2 MiB pages, and the kernel reassembles partly used ones in
@@ -38,6 +100,7 @@ pub(crate) fn set_purge_delay(memory_bytes: Option<u64>) {
     const AMPLE_MEMORY_BYTES: u64 = 2 << 30;
 
     let is_small = memory_bytes.is_some_and(|bytes| bytes < AMPLE_MEMORY_BYTES);
+    IS_SMALL.store(is_small, Relaxed);
     let delay_ms = if is_small { 10 } else { 10_000 };
 
     // SAFETY: the call stores one integer, before the node starts its threads.

@@ -3,9 +3,10 @@
 #![cfg(target_os = "linux")]
 
 use crate::{
-    harness::Dev,
+    harness::{Client, Dev, Http, eventually},
     operation_table::{Clients, ROWS, VALUE},
 };
+use rondel_proto::riak::messages::{RpbContent, RpbGetReq, RpbPutReq, RpbPutResp};
 use std::{collections::BTreeSet, fs, thread};
 
 const MEMORY_MIB: u64 = 512;
@@ -43,6 +44,107 @@ fn every_operation_on_large_values_stays_within_the_memory_of_the_node() {
     }
     assert!(excesses.is_empty(), "these operations have taken too many MiB: {excesses:?}");
     assert!(unexpected.is_empty(), "{unexpected:#?}");
+}
+
+#[test]
+fn a_large_value_is_held_at_most_two_and_a_half_times() {
+    const VALUE_MIB: u64 = 40;
+    const PATH: &str = "/buckets/b/keys/http";
+
+    let dev = Dev::with(1, &["node.memory_bytes=1536MiB"]);
+    let pid = dev.pid("node1").unwrap();
+    let mut http = Http::connect(&dev.address("node1", "http"));
+    let mut pb = Client::connect(&dev.address("node1", "pb"));
+    let value = "x".repeat(usize::try_from(VALUE_MIB << 20).unwrap());
+
+    let check = |name: &str, request: &mut dyn FnMut()| {
+        reset_peak(pid);
+        let before_mib = anonymous_peak_mib(pid);
+        request();
+        let taken_mib = anonymous_peak_mib(pid).saturating_sub(before_mib);
+        assert!(taken_mib <= VALUE_MIB * 5 / 2, "{name} has taken {taken_mib} MiB");
+
+        // The next request must not hide its copies in the memory that this one has freed.
+        eventually("the node has released the value", || {
+            reset_peak(pid);
+            (anonymous_peak_mib(pid) < before_mib + VALUE_MIB / 2).then_some(())
+        });
+    };
+
+    check("an HTTP put", &mut || assert_eq!(http.put(PATH, &[], &value).status, 204));
+    check("an HTTP get", &mut || assert!(http.get(PATH).text() == value));
+    check("a head", &mut || {
+        assert_eq!(http.ask("HEAD", PATH, &[], b"").header("content-length"), value.len().to_string());
+    });
+    check("a touch", &mut || {
+        let json = ["content-type: application/json"];
+        let answer = http.ask("POST", "/buckets/b/batch/touch?ttl=600", &json, br#"{"keys": ["http"]}"#);
+        assert!(answer.text().contains("204"), "{}", answer.text());
+    });
+
+    check("a batch get", &mut || {
+        let json = ["content-type: application/json"];
+        assert!(
+            http.ask("POST", "/buckets/b/batch/get", &json, br#"{"keys": ["http"]}"#).text().contains(&value)
+        );
+    });
+
+    let content = RpbContent { value: value.clone().into(), ..RpbContent::default() };
+    let put = RpbPutReq { bucket: "b".into(), key: Some("pb".into()), content, ..RpbPutReq::default() };
+    let get = RpbGetReq { bucket: "b".into(), key: "pb".into(), ..RpbGetReq::default() };
+    check("a Protocol Buffers put", &mut || drop(pb.ask::<_, RpbPutResp>(&put).unwrap()));
+    check("a Protocol Buffers get", &mut || assert!(pb.get(&get).content[0].value == value));
+}
+
+#[test]
+fn a_head_of_large_siblings_states_the_length_of_the_get() {
+    const PATH: &str = "/buckets/b/keys/k";
+
+    let dev = Dev::start(1);
+    let mut http = Http::connect(&dev.address("node1", "http"));
+    let props = r#"{"props": {"allow_mult": true}}"#;
+    let json = ["content-type: application/json"];
+    assert_eq!(http.ask("PUT", "/buckets/b/props", &json, props.as_bytes()).status, 204);
+    for bytes in [200_000, 300_000] {
+        assert_eq!(http.put(PATH, &[], &"x".repeat(bytes)).status, 204);
+    }
+
+    let one = format!("{PATH}?vtag={}", http.get(PATH).text().lines().last().unwrap());
+    for (path, accept) in
+        [(PATH, "accept: text/plain"), (PATH, "accept: multipart/mixed"), (&one, "accept: */*")]
+    {
+        let get = http.ask("GET", path, &[accept], b"");
+        let head = http.ask("HEAD", path, &[accept], b"");
+        assert_eq!(head.status, get.status);
+        assert_eq!(head.header("content-length"), get.text().len().to_string(), "{path} {accept}");
+    }
+}
+
+#[test]
+fn as_many_connections_as_a_node_accepts_fit_into_its_memory() {
+    const NODE_MIB: u64 = 192;
+    const CONNECTIONS: usize = 768;
+
+    let dev = Dev::with(1, &[&format!("node.memory_bytes={NODE_MIB}MiB")]);
+    let address = dev.address("node1", "http");
+    let body = [b'x'; 120 << 10];
+
+    let mut connections: Vec<_> = (0..CONNECTIONS).map(|_| Http::connect(&address)).collect();
+    for (key, connection) in connections.iter_mut().enumerate() {
+        let headers = format!("Host: node\r\nContent-Type: text/plain\r\nContent-Length: {}", body.len());
+        connection.send(format!("PUT /buckets/b/keys/{key} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes());
+        connection.send(&body[1..]);
+    }
+    assert_eq!(Http::connect(&address).answer(false).status, 503);
+
+    // All bodies end at once.
+    connections.iter_mut().for_each(|connection| connection.send(&body[..1]));
+    let statuses: BTreeSet<_> =
+        connections.iter_mut().map(|connection| connection.answer(false).status).collect();
+    assert!(statuses.contains(&204) && statuses.is_subset(&[204, 503].into()), "{statuses:?}");
+
+    let peak_mib = anonymous_peak_mib(dev.pid("node1").unwrap());
+    assert!(peak_mib <= NODE_MIB, "{peak_mib} MiB");
 }
 
 /// Makes the kernel forget the peak of the process's resident memory.
