@@ -21,6 +21,8 @@ mod rng;
 mod shedder;
 mod stall;
 mod tcp;
+#[doc(hidden)]
+pub mod waits;
 mod wake_order;
 mod worker;
 

@@ -49,6 +49,8 @@ pub struct StageId {
 pub struct Stages {
     pub threads: JobThreads,
     pub(crate) admitted: Semaphore,
+    /// Bounds the rows that are loaded, but whose size no charge covers yet.
+    pub(crate) loads: Semaphore,
     registered: RwLock<FxHashMap<StageId, Arc<StageFn>>>,
     pub(crate) questions: Semaphore,
     responders: RwLock<FxHashMap<StageId, Arc<ResponderFn>>>,
@@ -57,6 +59,7 @@ pub struct Stages {
 impl Stages {
     pub fn new(threads: JobThreads) -> Self {
         Self {
+            loads: Semaphore::new(2 * threads.count() + 2),
             threads,
             admitted: Semaphore::new(BATCHES_MAX),
             registered: RwLock::default(),

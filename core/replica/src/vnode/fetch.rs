@@ -152,6 +152,10 @@ pub(crate) fn answer_at_once(
         if !memory.limit.allows(row_bytes) {
             return Some(Err(too_large(row_bytes)));
         }
+        // Hashing a large value would hold up the requests of this thread.
+        if wanted.outline {
+            return None;
+        }
         _charge = Some(context.row_budget.try_charge(RowRole::Replica, memory.client, row_bytes)?);
         found = look_up(store, at, row_bytes)?;
     }

@@ -3,6 +3,7 @@
 //! Only the coordinator knows of a pipe. An owner answers one batch at a time and keeps nothing, so a lost node costs
 //! one request, and the coordinator cancels by asking no more.
 
+mod memory;
 pub mod owner;
 mod page;
 pub mod range;

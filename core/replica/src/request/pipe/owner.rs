@@ -1,5 +1,6 @@
 //! An owner's side of a pipe: loads the items of a batch, and runs the stage on them.
 
+use super::memory::load_charged;
 use crate::{
     dispatch::{RawInput, RawOutputs, Shared, StageFn, StageId},
     reply::{Failure, FailureCode, Outcome},
@@ -110,7 +111,10 @@ async fn run_batch(
         && (done.inputs == 0 || shared.env.now() < until)
     {
         check(shared, service, &fences)?;
-        let loaded = load(shared, service, &inputs[done.inputs..]).await?;
+        let bytes_of =
+            |loaded: &Vec<RawInput>| loaded.iter().flat_map(|input| &input.item).map(Bytes::len).sum();
+        let (loaded, _charge) =
+            load_charged(shared, || load(shared, service, &inputs[done.inputs..]), bytes_of).await?;
         // Rows may have been lost or handed off during the read.
         check(shared, service, &fences)?;
         if loaded.is_empty() {

@@ -102,8 +102,12 @@ async fn run_slice(
     };
 
     check_range(shared, service, &request)?;
-    let slice = shared.store(of.storage).range(query).await;
-    let slice = slice.map_err(|error| Failure::because(FailureCode::StoreFailed, error))?;
+    let load = || async {
+        let slice = shared.store(of.storage).range(query.clone()).await;
+        slice.map_err(|error| Failure::because(FailureCode::StoreFailed, error))
+    };
+    let bytes_of = |slice: &Slice| slice.rows.iter().map(|(_, row)| row.len()).sum();
+    let (slice, _charge) = super::memory::load_charged(shared, load, bytes_of).await?;
     // Rows may have been lost or handed off during the read.
     let topology = check_range(shared, service, &request)?;
     let items = items_of(of, &topology, &slice, &request.prefix, shared.env.unix_ms())?;

@@ -1,4 +1,4 @@
 //! Measurement of the load that clients cause.
 
 pub mod hot_keys;
-pub mod waits;
+pub use crate::env::waits;

@@ -2,7 +2,7 @@
 //!
 //! Waits are timed per batch and not per request, and replies carry no timings. So a fast request pays almost nothing.
 
-use crate::env::Env;
+use crate::Env;
 use parking_lot::Mutex;
 use std::{
     collections::VecDeque,
@@ -34,22 +34,22 @@ struct Spans {
 }
 
 /// A wait, which ends on drop.
-pub(crate) struct Wait {
+pub struct Wait {
     waits: Arc<Waits>,
     kind: WaitKind,
     began: Instant,
 }
 
 impl Waits {
-    pub(crate) fn new(env: &Env) -> Arc<Self> {
+    pub fn new(env: &Env) -> Arc<Self> {
         Arc::new(Self { env: env.clone(), spans: Mutex::default() })
     }
 
-    pub(crate) fn begin(self: &Arc<Self>, kind: WaitKind) -> Wait {
+    pub fn begin(self: &Arc<Self>, kind: WaitKind) -> Wait {
         self.since(kind, self.env.now())
     }
 
-    pub(crate) fn since(self: &Arc<Self>, kind: WaitKind, began: Instant) -> Wait {
+    pub fn since(self: &Arc<Self>, kind: WaitKind, began: Instant) -> Wait {
         self.spans.lock().open.push_back((kind, began));
         Wait { waits: self.clone(), kind, began }
     }
