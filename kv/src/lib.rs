@@ -58,6 +58,7 @@ mod scan;
 mod touch;
 mod view;
 mod vnode;
+mod waves;
 
 pub use backup::{Whole, WholeObjects};
 pub use client::{Client, Config, Limits, OBJECT_BYTES_MAX};
@@ -94,6 +95,8 @@ pub use rondel_core::request::{Direction, Need, RequestError, Requirement};
 pub use scan::ObjectScan;
 pub use view::view;
 pub use vnode::{KvVnode, VnodeConfig};
+#[doc(hidden)]
+pub use waves::read_in_waves;
 
 /// Compiles the example of the manual.
 #[cfg(doctest)]

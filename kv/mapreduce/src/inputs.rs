@@ -18,13 +18,13 @@ use rondel_core::{
     pipe::{Input, PAGE_INPUTS_MAX},
     proto::Wire as _,
 };
-use rondel_kv::{BUCKET_INDEX, Bucket, GetOptions, Props, QueryOptions, Terms};
+use rondel_kv::{BUCKET_INDEX, Bucket, GetOptions, Props, QueryOptions, Terms, read_in_waves};
 use rondel_search::QueryText;
 use std::sync::Arc;
 
 /// The number of keys that one page of a listing asks for.
 const LISTED_AT_ONCE: usize = 8 * PAGE_INPUTS_MAX;
-/// The number of consistent objects that are read concurrently, and sent in one page.
+/// The most consistent objects that are read concurrently, and sent in one page.
 const READ_AT_ONCE: usize = 32;
 
 type Pages<T> = BoxStream<'static, Result<Vec<T>, JobError>>;
@@ -127,7 +127,7 @@ impl Execution {
             planned.extend(run.iter().map(|_| (props.keeps_siblings(), props.is_consistent(), n)));
         }
         let has_consistent = planned.iter().any(|(_, is_consistent, _)| *is_consistent);
-        let page_size = if has_consistent { READ_AT_ONCE } else { keys.len().max(1) };
+        let page_size = keys.len().max(1);
         let client = self.node.client.clone();
         let inputs = keys.into_iter().zip(planned).map(move |(key, (keeps_siblings, is_consistent, n))| {
             let row = client.buckets().row(&key.bucket, &key.key);
@@ -146,11 +146,12 @@ impl Execution {
                 Ok::<_, JobError>(input)
             }
         });
-        let inputs = match has_consistent {
-            true => stream::iter(inputs).buffered(READ_AT_ONCE).left_stream(),
-            false => stream::iter(inputs).then(|input| input).right_stream(),
-        };
-        Ok(inputs.try_chunks(page_size).map_err(|failed| failed.1).boxed())
+        if has_consistent {
+            let bytes_of = |input: &Result<Input, _>| input.as_ref().map_or(0, |input| input.data.len());
+            let waves = read_in_waves(stream::iter(inputs), READ_AT_ONCE, bytes_of);
+            return Ok(waves.map(|wave| wave.into_iter().collect()).boxed());
+        }
+        Ok(stream::iter(inputs).then(|input| input).try_chunks(page_size).map_err(|failed| failed.1).boxed())
     }
 }
 

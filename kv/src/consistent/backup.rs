@@ -6,7 +6,7 @@
 use super::ConsistentObject;
 use crate::{
     client::Client, content::Content, error::PutError, index, object::nameless, restore::Restored,
-    rewind::KeyRewind,
+    rewind::KeyRewind, waves::read_in_waves,
 };
 use bytes::Bytes;
 use futures_util::stream::{self, Stream, StreamExt as _, TryStreamExt as _};
@@ -23,7 +23,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 /// The number of keys in a page of the key index.
 const PAGE_KEYS: usize = 1_000;
-/// The number of keys that a backup reads concurrently.
+/// The most keys that a backup reads concurrently.
 const READS_AT_ONCE: usize = 16;
 const TOKEN_BYTES: usize = size_of::<u64>();
 
@@ -145,7 +145,7 @@ impl Client {
                 Ok(if found.is_empty() { vec![(row, Bytes::new())] } else { found })
             }
         });
-        Ok(Box::pin(reads.buffered(READS_AT_ONCE)))
+        Ok(Box::pin(run_reads(reads)))
     }
 
     /// Rewinds a consistent key, and returns whether this attempt or an earlier one did. If not, a client has written it since.
@@ -275,7 +275,15 @@ fn scan_type(
         Ok(Some((stream::iter(rows), next)))
     });
     let reads = pages.try_flatten().map(move |row| read_item(source.clone(), row));
-    reads.buffered(READS_AT_ONCE)
+    run_reads(reads)
+}
+
+fn run_reads<F>(reads: impl Stream<Item = F>) -> impl Stream<Item = F::Output>
+where
+    F: Future<Output = Result<Vec<(Bytes, Bytes)>, RequestError>>,
+{
+    let bytes_of = |read: &F::Output| read.iter().flatten().map(|(_, item)| item.len()).sum();
+    read_in_waves(reads, READS_AT_ONCE, bytes_of).flat_map(stream::iter)
 }
 
 /// Returns a row with its item, or nothing if the key was deleted after it was listed.

@@ -1,6 +1,7 @@
 //! Heads, conditions and touches of large values move only their outlines (docs/internals/memory.md).
 
 use crate::kv::harness::{Nodes, alone_texts, bucket, get, put, texts, with_nodes};
+use rondel_core::testing::Link;
 use rondel_kv::{Client, Condition, Content, GetOptions, Need, PutError, PutOptions, Writes};
 use std::time::Duration;
 
@@ -30,6 +31,8 @@ async fn lengths(client: &Client) -> Vec<u64> {
 #[test]
 fn heads_and_conditions_send_no_value_and_touches_only_replicate_it() {
     with_nodes(1, 4, |nodes| async move {
+        // Losses would cause hedges, which send further copies.
+        nodes.control().net().set_links(Link::perfect());
         put(&nodes.client(0).await, &large("a"), None).await.unwrap();
 
         // One of the nodes is no owner.
@@ -47,7 +50,7 @@ fn heads_and_conditions_send_no_value_and_touches_only_replicate_it() {
 
             let touch =
                 async { assert_eq!(client.touch(&bucket(), b"k", TTL, Writes::default()).await, Ok(true)) };
-            assert_eq!(copies_sent(&nodes, touch).await, 2);
+            assert_eq!(copies_sent(&nodes, touch).await, 2, "through node {node}");
         }
 
         let touched = get(&nodes.client(0).await).await.unwrap();
