@@ -6,8 +6,15 @@ use crate::{
     harness::{Client, Dev, Http, eventually},
     operation_table::{Clients, ROWS, VALUE},
 };
-use rondel_proto::riak::messages::{RpbContent, RpbGetReq, RpbPutReq, RpbPutResp};
-use std::{collections::BTreeSet, fs, thread};
+use bytes::BytesMut;
+use rondel_proto::riak::messages::{RpbCSBucketReq, RpbContent, RpbGetReq, RpbPutReq, RpbPutResp};
+use rondel_proto::riak::pbc;
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::{Read as _, Write as _},
+    thread,
+};
 
 const MEMORY_MIB: u64 = 512;
 /// Three copies of the value for each client exceed the memory.
@@ -122,8 +129,8 @@ fn a_head_of_large_siblings_states_the_length_of_the_get() {
 
 #[test]
 fn as_many_connections_as_a_node_accepts_fit_into_its_memory() {
-    const NODE_MIB: u64 = 192;
-    const CONNECTIONS: usize = 768;
+    const NODE_MIB: u64 = 256;
+    const CONNECTIONS: usize = 512;
 
     let dev = Dev::with(1, &[&format!("node.memory_bytes={NODE_MIB}MiB")]);
     let address = dev.address("node1", "http");
@@ -144,7 +151,55 @@ fn as_many_connections_as_a_node_accepts_fit_into_its_memory() {
     assert!(statuses.contains(&204) && statuses.is_subset(&[204, 503].into()), "{statuses:?}");
 
     let peak_mib = anonymous_peak_mib(dev.pid("node1").unwrap());
-    assert!(peak_mib <= NODE_MIB, "{peak_mib} MiB");
+    assert!(peak_mib <= NODE_MIB / 4 * 3, "{peak_mib} MiB");
+}
+
+/// Starts a node with a bucket `b` of values that are as large as its memory affords.
+fn node_with_largest_values() -> Dev {
+    let dev = Dev::with(1, &[&format!("node.memory_bytes={MEMORY_MIB}MiB")]);
+    let mut http = Http::connect(&dev.address("node1", "http"));
+    for key in ["a", "b"] {
+        assert_eq!(http.put(&format!("/buckets/b/keys/{key}"), &[], &"x".repeat(15 << 20)).status, 204);
+    }
+    dev
+}
+
+#[test]
+fn folds_whose_clients_do_not_read_keep_no_values() {
+    let dev = node_with_largest_values();
+    let mut fold = BytesMut::new();
+    pbc::put(&mut fold, &RpbCSBucketReq { bucket: "b".into(), ..RpbCSBucketReq::default() }).unwrap();
+
+    let stall = |_| {
+        let mut stream = Client::connect(&dev.address("node1", "pb")).into_stream();
+        stream.write_all(&fold).unwrap();
+        stream.read_exact(&mut [0]).unwrap();
+        stream
+    };
+    let _stalled: Vec<_> = (0..40).map(stall).collect();
+
+    assert_eq!(Http::connect(&dev.address("node1", "http")).get("/buckets/b/keys/a").status, 200);
+    let peak_mib = anonymous_peak_mib(dev.pid("node1").unwrap());
+    assert!(peak_mib <= MEMORY_MIB, "{peak_mib} MiB");
+}
+
+#[test]
+fn script_jobs_on_large_values_take_turns() {
+    const JOB: &str = r#"{"inputs": "b", "query": [{"map": {"source": "(o) => [1]"}}], "timeout": 600000}"#;
+
+    let dev = node_with_largest_values();
+    let address = dev.address("node1", "http");
+    let run = || {
+        Http::connect(&address).ask("POST", "/mapred", &["content-type: application/json"], JOB.as_bytes())
+    };
+    let answers: Vec<_> = thread::scope(|scope| {
+        let running: Vec<_> = (0..8).map(|_| scope.spawn(run)).collect();
+        running.into_iter().map(|job| job.join().unwrap().text()).collect()
+    });
+
+    assert_eq!(answers, ["[1,1]"; 8]);
+    let peak_mib = anonymous_peak_mib(dev.pid("node1").unwrap());
+    assert!(peak_mib <= MEMORY_MIB / 2, "{peak_mib} MiB");
 }
 
 /// Makes the kernel forget the peak of the process's resident memory.

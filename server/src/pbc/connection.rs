@@ -610,6 +610,8 @@ impl<'a, S: PbService> Connection<'a, S> {
         while let Some(part) = self.while_connected(parts.next()).await?.transpose()? {
             self.put(&part)?;
             let is_keepalive = part.objects.is_empty() && !part.done();
+            // No budget covers it while the client is slow.
+            drop(part);
             if is_keepalive {
                 self.is_streaming = true;
                 self.send().await?;
@@ -625,6 +627,7 @@ impl<'a, S: PbService> Connection<'a, S> {
         let mut parts = pin!(shared.service.map_reduce(&who, request));
         while let Some(part) = self.while_connected(parts.next()).await?.transpose()? {
             self.put(&part)?;
+            drop(part);
             self.is_streaming = true;
             self.send().await?;
         }

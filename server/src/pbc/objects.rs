@@ -30,9 +30,12 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
 };
+use tokio::sync::Semaphore;
 
 /// The most objects in the read-ahead window.
 const AHEAD_MAX: usize = 128;
+/// The reads in flight before the size of any object is known.
+const AHEAD_AT_FIRST: usize = 4;
 /// The most objects in one part of the response.
 const PART_MAX: usize = 256;
 /// The fewest keys for which a prefetch pays. It begins with a question to every member.
@@ -146,6 +149,8 @@ struct Reader {
     last_scanned: Option<Bytes>,
     /// Whether the latest object was large, and so the next probably is.
     was_large: Arc<AtomicBool>,
+    /// The reads that may run. Each small object adds one.
+    window: Arc<Semaphore>,
 }
 
 impl Reader {
@@ -155,15 +160,11 @@ impl Reader {
             refuse_coverage(request.cover_context.as_ref())?;
         }
 
-        let bucket = bucket(request.r#type.clone(), request.bucket.clone())?;
-        // A consistent read can't leave out a large value, so the first objects must show their size.
-        let was_large = Arc::new(AtomicBool::new(server.is_consistent(&bucket)));
-
         Ok(Self {
             last_scanned: last_scanned.filter(|key| !key.is_empty()),
             server: server.clone(),
             who: who.clone(),
-            bucket,
+            bucket: bucket(request.r#type.clone(), request.bucket.clone())?,
             reads: RawReadQuorums {
                 r: request.r,
                 timeout: timeout(request.timeout),
@@ -174,7 +175,8 @@ impl Reader {
             may_prefetch: request.only_keys != Some(true)
                 && request.r.is_none()
                 && request.max_results.is_none(),
-            was_large,
+            was_large: Arc::default(),
+            window: Arc::new(Semaphore::new(AHEAD_AT_FIRST)),
         })
     }
 
@@ -284,6 +286,7 @@ impl Reader {
         if self.only_keys {
             return Ok(Some(Ahead::Object(RpbIndexObject { key, ..RpbIndexObject::default() })));
         }
+        let _running = self.window.acquire().await;
         if self.was_large.load(Ordering::Relaxed) {
             return Ok(Some(Ahead::Deferred(key)));
         }
@@ -294,7 +297,11 @@ impl Reader {
             self.was_large.store(true, Ordering::Relaxed);
             return Ok(Some(Ahead::Deferred(key)));
         };
-        Ok(self.entry(key, found, meter).await?.map(Ahead::Object))
+        let entry = self.entry(key, found, meter).await?;
+        if !self.was_large.load(Ordering::Relaxed) {
+            self.window.add_permits(1);
+        }
+        Ok(entry.map(Ahead::Object))
     }
 
     /// Reads an object of any size. Returns `None` if it has been deleted meanwhile.

@@ -8,8 +8,8 @@ use rondel_kv::OBJECT_BYTES_MAX;
 /// the size of one, and must leave over half of the memory to the caches and the other requests.
 const MEMORY_PER_OBJECT: u64 = 32;
 
-/// An idle HTTP connection keeps about 48 KiB, so all connections together take about a third of the memory at most.
-const MEMORY_PER_CONNECTION: u64 = 128 << 10;
+/// A connection that uploads to the spool takes about 100 KiB, so all together take less than half of the memory.
+const MEMORY_PER_CONNECTION: u64 = 256 << 10;
 /// More memory for transfers would save few of them from the spool.
 const TRANSFER_BYTES_MAX: usize = 2 << 30;
 
