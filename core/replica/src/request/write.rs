@@ -284,7 +284,7 @@ struct QuorumWrite {
     item: Bytes,
     /// Whether the message has run, and `item` is its result.
     has_item: bool,
-    /// The memory for a large item, until the client has its reply.
+    /// The memory for a large item, until the client has its reply and this node its hints.
     charge: Option<RowCharge>,
     /// The deltas that are offered to each replica before `item`.
     deltas: Option<Bytes>,
@@ -454,8 +454,7 @@ impl QuorumWrite {
             row_bytes: self.item.len(),
         });
 
-        // Otherwise one silent replica would hold up all large writes. The transport's queue to it bounds its copies.
-        self.charge = None;
+        self.release_charge();
         self.finish_in_background();
         met.map(Ran::Written)
     }

@@ -72,6 +72,17 @@ impl QuorumWrite {
         self.take(answer);
     }
 
+    /// Gives back the memory of a write that has met its quorum, or else one silent replica would hold up all large writes.
+    ///
+    /// The transport's queue bounds the copies for a peer. Only the charge bounds those that wait here to become hints.
+    pub(super) fn release_charge(&mut self) {
+        let is_own_hint = |ask: &Ask| ask.node == self.shared.me && ask.stand_in != 0;
+        let mut waiting = self.sent.iter().filter(|sent| !sent.answered);
+        if self.charge.is_some() && !waiting.any(|sent| is_own_hint(self.tally.ask(sent.ask))) {
+            self.charge = None;
+        }
+    }
+
     fn is_over(&self) -> bool {
         self.overtaken.is_none() && self.sent.iter().all(|sent| sent.answered)
     }
@@ -84,7 +95,14 @@ impl QuorumWrite {
         let mut now = env.now();
         let owed_from = now + if waited { OWED_AFTER } else { LAZILY_OWED_AFTER };
         self.spec.deadline = self.spec.deadline.max(now + REST_MIN);
+        // This node's disk may hang.
+        let charged_until = now + REST_MIN;
         while !self.is_over() {
+            self.release_charge();
+            if now >= charged_until {
+                self.charge = None;
+            }
+
             if self.catch_up().await.is_err() && self.overtaken.take().is_some() {
                 // This node could not learn the new owners. Fallbacks accept the write regardless.
                 std::mem::take(&mut self.refused).into_iter().for_each(|index| self.stand_in_for(index));
@@ -95,6 +113,7 @@ impl QuorumWrite {
             }
             let look_again = if is_late { self.spec.deadline } else { owed_from };
             let wake = self.next_hedge(false).unwrap_or(self.spec.deadline).min(look_again);
+            let wake = if self.charge.is_some() { wake.min(charged_until) } else { wake };
             match env.timeout_at(wake, self.answers.next()).await {
                 Ok(answer) => {
                     self.take_late(answer);
