@@ -13,11 +13,13 @@ static ALLOCATOR: NodeAllocator = NodeAllocator;
 
 /// Whether the node has too little memory to keep free pages.
 static IS_SMALL: AtomicBool = AtomicBool::new(false);
-/// A small node returns the pages of a larger block at once. The chunks of S3 objects are smaller, and their pages are soon reused.
-const KEPT_BLOCK_BYTES_MAX: usize = 2 << 20;
+/// A small node returns the pages of a larger block at once.
+const KEPT_BLOCK_BYTES_MAX: usize = 128 << 10;
 
 /// How often a thread checks whether it is idle.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
+/// How often a thread of a small node releases its memory, however busy it is.
+const SMALL_LOOK_EVERY: Duration = Duration::from_secs(1);
 /// A thread is idle if it parked at most this often between checks. A busy one parks thousands of times a second.
 const PARKED_AT_MOST: u32 = 3_000;
 
@@ -29,7 +31,7 @@ thread_local! {
 /// mimalloc, which suits a node's pattern of small messages that one thread allocates and another frees.
 ///
 /// It purges free pages only after a delay, and only when it next frees some. So the copies of a large value would add up although
-/// they do not exist at once.
+/// they do not exist at once. It also keeps a few megabytes for each size of block and thread, while one such block is in use.
 struct NodeAllocator;
 
 #[expect(unsafe_code, reason = "an allocator is unsafe to implement")]
@@ -68,15 +70,16 @@ unsafe impl GlobalAlloc for NodeAllocator {
 /// Returns the whole pages of a block to the system. The block stays mapped.
 ///
 /// # Safety
-/// The caller owns the block, which is larger than two pages, and no longer needs its content.
+/// The caller owns the block, and no longer needs its content.
 #[cold]
 #[expect(unsafe_code, reason = "no library has a safe function for it")]
 unsafe fn discard_pages(block: *mut u8, bytes: usize) {
-    /// A multiple of the page size on every supported system.
-    const PAGE_BYTES: usize = 64 << 10;
+    // SAFETY: the call only reads a constant of the system.
+    let Ok(page_bytes) = usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }) else { return };
+    let skipped = block.addr().next_multiple_of(page_bytes) - block.addr();
+    let Some(rest) = bytes.checked_sub(skipped) else { return };
+    let length = rest / page_bytes * page_bytes;
 
-    let skipped = block.addr().next_multiple_of(PAGE_BYTES) - block.addr();
-    let length = (bytes - skipped) / PAGE_BYTES * PAGE_BYTES;
     // SAFETY: the range lies within the block. After a failure, the pages only stay until mimalloc purges them.
     unsafe { libc::madvise(block.add(skipped).cast(), length, libc::MADV_DONTNEED) };
 }
@@ -115,13 +118,16 @@ pub(crate) fn on_thread_park() {
         reason = "the allocator's affair; no behaviour of a node hangs on it"
     )]
     let now = Instant::now();
+    let is_small = IS_SMALL.load(Relaxed);
+    let look_every = if is_small { SMALL_LOOK_EVERY } else { LOOK_EVERY };
+
     PARKED.with(|parked| {
         let (looked, times) = parked.get();
-        if looked.is_some_and(|looked| now - looked < LOOK_EVERY) {
+        if looked.is_some_and(|looked| now - looked < look_every) {
             return parked.set((looked, times.saturating_add(1)));
         }
         parked.set((Some(now), 0));
-        if looked.is_some() && times <= PARKED_AT_MOST {
+        if looked.is_some() && (is_small || times <= PARKED_AT_MOST) {
             collect();
         }
     });
