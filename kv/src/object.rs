@@ -330,16 +330,16 @@ pub(crate) fn digest(key: &[u8], object: &Msg<Object>) -> Digest {
     let mut siblings = DigestPart::with_capacity(object.siblings.len() * 40);
     for sibling in object.siblings.iter() {
         put_dot(&mut siblings, sibling.dot());
-        siblings.extend_from_slice(&sibling.content_hash);
+        siblings.extend_from_slice_copy(&sibling.content_hash);
     }
     Digest::of(&[key, &vector, &siblings])
 }
 
-type DigestPart = SmallVec<[u8; 256]>;
+type DigestPart = SmallVec<u8, 256>;
 
 fn put_dot(out: &mut DigestPart, dot: Dot) {
     for number in [dot.actor.incarnation.0, dot.actor.birth, dot.counter] {
-        out.extend_from_slice(&number.to_le_bytes());
+        out.extend_from_slice_copy(&number.to_le_bytes());
     }
 }
 

@@ -303,7 +303,7 @@ impl Store {
             // A disputed entry may be an acknowledged write that one replica lacks. It stays, and its head decides.
             match keys.last_mut() {
                 Some((last, agreed)) if *last == key => *agreed = None,
-                _ => keys.push((key, Some(rest).filter(|_| !is_disputed))),
+                _ => keys.push((key, (!is_disputed).then_some(rest))),
             }
         }
         Ok(keys)

@@ -14,8 +14,8 @@ pub fn error_field(body: &[u8], name: &str) -> Option<String> {
     let mut is_in_error = false;
     loop {
         match reader.read_event().ok()? {
-            Event::Start(tag) if !is_in_error => is_in_error = tag.local_name().as_ref() == b"Error",
-            Event::Start(tag) if tag.local_name().as_ref() == name.as_bytes() => {
+            Event::Start(tag) if !is_in_error => is_in_error = tag.local_name().into_inner() == "Error",
+            Event::Start(tag) if tag.local_name().into_inner() == name => {
                 return read_text(&mut reader);
             }
             Event::Start(tag) => {
@@ -33,10 +33,10 @@ fn read_text(reader: &mut Reader<&[u8]>) -> Option<String> {
     let mut text = String::new();
     loop {
         match reader.read_event().ok()? {
-            Event::Text(part) => text.push_str(&part.decode().ok()?),
-            Event::CData(part) => text.push_str(&part.decode().ok()?),
+            Event::Text(part) => text.push_str(&part),
+            Event::CData(part) => text.push_str(&part),
             Event::GeneralRef(name) => {
-                let reference = format!("&{};", name.decode().ok()?);
+                let reference = format!("&{};", &*name);
                 text.push_str(unescape(&reference).as_deref().unwrap_or(&reference));
             }
             Event::Start(_) | Event::End(_) => return Some(text),

@@ -11,7 +11,6 @@ pub mod process;
 use std::process::ExitCode;
 
 /// Prints a task's error, if there is one, and returns the exit code for it.
-#[must_use]
 pub fn exit_code(outcome: anyhow::Result<()>) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,

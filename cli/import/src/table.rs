@@ -9,7 +9,7 @@ use crate::{
 use std::io::BufRead;
 
 /// Candidate delimiters. Of equally frequent ones, the first wins.
-const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
+const DELIMITERS: [u8; 4] = *b",;\t|";
 
 /// Reads all rows below the header, and returns the delimiter; `first` is the first line that is not blank.
 ///

@@ -131,7 +131,7 @@ fn an_alert_fires_by_its_fault_and_ends_with_it() {
     let authority = Authority::new("ours");
     authority.issue_until("localhost", &path("old"), 7);
     let [cert, key] =
-        ["cert", "key"].map(|what| format!("tls.{what}={}.{}", path("old"), &what.replace("cert", "crt")));
+        ["cert", "key"].map(|what| format!("tls.{what}={}.{}", path("old"), what.replace("cert", "crt")));
     let old = Node::start(Path::new(&path("old")), &["--set", &cert, "--set", &key]);
     let jobs = [("rondel-crowded", vec![crowded.admin()]), ("rondel-old", vec![old.admin()])];
     let Some(prometheus) = Prometheus::of(&jobs) else { return };

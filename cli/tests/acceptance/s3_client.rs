@@ -95,7 +95,9 @@ impl S3 {
         for (name, value) in form {
             write!(body, "{start}{name}\r\n\r\n{value}\r\n").unwrap();
         }
-        write!(body, "{start}file; filename=\"{filename}\"\r\n\r\ntext\r\n--boundary--\r\n").unwrap();
+        write!(body, "{start}file; filename=\"{filename}\"\r\n\r\ntext\r\n").unwrap();
+        // Browsers send the button after the file.
+        write!(body, "{start}submit\r\n\r\nUpload\r\n--boundary--\r\n").unwrap();
 
         let headers = [("content-type", "multipart/form-data; boundary=boundary")];
         Self::anonymous(&self.address).send("POST", &format!("/{bucket}"), &headers, body.as_bytes())

@@ -86,7 +86,6 @@ impl SpoolFile {
     }
 
     /// Streams the data in small pieces. An error is the last item.
-    #[must_use]
     pub fn into_stream(self) -> BoxStream<'static, Result<Bytes, SpoolError>> {
         let pieces = stream::try_unfold((self, 0), async |(mut file, offset)| {
             let len = READ_BYTES.min(file.written - offset);

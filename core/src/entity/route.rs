@@ -178,7 +178,7 @@ impl Routed for RoutedCall<'_> {
         let shard = self.node.entity_host().shard(&self.request.address);
         match self.holder {
             None => Ok(shard.candidates(&topology, &reach).into()),
-            Some(holder) if reach.up(holder) => Ok(Candidates::from_slice(&[holder])),
+            Some(holder) if reach.up(holder) => Ok(Candidates::from([holder])),
             Some(holder) => Err(self.error_of_absent(holder)),
         }
     }

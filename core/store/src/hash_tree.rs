@@ -12,7 +12,7 @@ mod journal;
 
 use super::{RowKey, TableId, row::Share};
 use journal::SumJournal;
-use redb::{Database, ReadableDatabase as _, TableDefinition};
+use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition};
 use rondel_proto::id::Position;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -252,7 +252,7 @@ impl KeptSums {
         match transaction.open_table(SUMS) {
             Err(redb::TableError::TableDoesNotExist(_)) => {}
             kept => {
-                for row in kept?.range::<u64>(..)? {
+                for row in kept?.range(..)? {
                     let (number, kept) = row?;
                     sums.0.insert(number.value(), Arc::new(decode(kept.value())));
                 }

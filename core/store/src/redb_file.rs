@@ -5,7 +5,7 @@ use super::{
     reading::{is_of_place, reading},
 };
 use parking_lot::Mutex;
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 use rondel_env::File;
 use std::{
     collections::BTreeMap,
@@ -151,39 +151,44 @@ impl RedbFile {
 }
 
 impl StorageBackend for RedbFile {
-    fn len(&self) -> io::Result<u64> {
-        reading(|| self.0.file.len()).inspect(|len| self.0.known_len.store(*len, Relaxed))
+    fn len(&self) -> Result<u64, BackendError> {
+        let len = reading(|| self.0.file.len())?;
+        self.0.known_len.store(len, Relaxed);
+        Ok(len)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         reading(|| self.0.file.read_at(offset, out)).map_err(|error| {
             if !is_of_place(&error) {
-                return error;
+                return error.into();
             }
             // Set the flag first: after this error, redb refuses everything without giving the cause.
             self.0.flaw.0.store(true, Relaxed);
-            io::Error::new(io::ErrorKind::InvalidData, error)
+            io::Error::new(io::ErrorKind::InvalidData, error).into()
         })
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.check()?;
         self.0.file.set_len(len)?;
         self.0.known_len.store(len, Relaxed);
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.sync()
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.sync()?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.check()?;
         let bytes = data.len() as u64;
         self.0.writing.count(bytes);
         self.0.file.write_at(offset, data)?;
         self.0.known_len.fetch_max(offset + bytes, Relaxed);
-        if self.0.burst.fetch_add(bytes, Relaxed) + bytes < BURST_BYTES { Ok(()) } else { self.write_back() }
+        if self.0.burst.fetch_add(bytes, Relaxed) + bytes >= BURST_BYTES {
+            self.write_back()?;
+        }
+        Ok(())
     }
 }
 
@@ -240,17 +245,17 @@ fn as_len(bytes: u64) -> io::Result<usize> {
 }
 
 impl StorageBackend for Untouched {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.changes.lock().len)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let changes = self.changes.lock();
         if offset + out.len() as u64 > changes.len {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
         if changes.pieces.is_empty() && offset + out.len() as u64 <= self.file_bytes {
-            return reading(|| self.file.read_at(offset, out));
+            return Ok(reading(|| self.file.read_at(offset, out))?);
         }
         let mut done = 0;
         for (number, begin, step) in pieces(offset, out.len()) {
@@ -261,7 +266,7 @@ impl StorageBackend for Untouched {
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let mut changes = self.changes.lock();
         if len < changes.len {
             // Zero the truncated range, in case the file grows again.
@@ -276,11 +281,11 @@ impl StorageBackend for Untouched {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut changes = self.changes.lock();
         let mut done = 0;
         for (number, begin, step) in pieces(offset, data.len()) {

@@ -96,7 +96,7 @@ impl Findings {
     /// Records a corrupt row found outside the scrubber.
     pub(super) fn note(&self, at: RowKey) {
         if !self.known.lock().waiting.contains(&at) {
-            self.add(Some(at).filter(|_| !self.are_many()));
+            self.add((!self.are_many()).then_some(at));
         }
     }
 

@@ -236,7 +236,6 @@ impl Search {
 
     /// Returns the bucket and key of every match, in pages. A key with several matching siblings appears once. An error
     /// is the stream's last item.
-    #[must_use]
     pub fn keys(
         &self,
         index: String,
@@ -246,7 +245,6 @@ impl Search {
     }
 
     /// Like [`Search::keys`], within the fair share of the client with this name.
-    #[must_use]
     pub fn keys_as(
         &self,
         client: &str,

@@ -3,8 +3,8 @@
 use proc_macro2::TokenStream;
 use quote::{format_ident, quote};
 use syn::{
-    Attribute, Error, FnArg, Ident, ItemFn, Lifetime, Pat, Receiver, Result, ReturnType, TypeReference,
-    Visibility, parse_quote,
+    Attribute, Error, FnArg, Ident, ItemFn, Lifetime, Pat, Receiver, ReceiverKind, Result, ReturnType,
+    TypeReference, Visibility, parse_quote,
     visit_mut::{self, VisitMut},
 };
 
@@ -39,8 +39,8 @@ fn is_doc_hidden(attribute: &Attribute) -> bool {
 /// Removes a parameter's `mut`, and returns the expression that passes it on.
 fn forward(parameter: &mut FnArg) -> Result<TokenStream> {
     match parameter {
-        FnArg::Receiver(Receiver { reference, mutability, self_token, .. }) => {
-            mutability.take_if(|_| reference.is_none());
+        FnArg::Receiver(Receiver { mutability, self_token, .. }) => {
+            *mutability = None;
             Ok(quote!(#self_token))
         }
         FnArg::Typed(typed) => {
@@ -53,7 +53,7 @@ fn forward(parameter: &mut FnArg) -> Result<TokenStream> {
     }
 }
 
-fn returning_a_box(ItemFn { attrs, vis, mut sig, block }: ItemFn) -> TokenStream {
+fn returning_a_box(ItemFn { attrs, vis, mut sig, block, .. }: ItemFn) -> TokenStream {
     let output = match &sig.output {
         ReturnType::Default => quote!(()),
         ReturnType::Type(_, output) => quote!(#output),
@@ -79,7 +79,7 @@ struct ElidedLifetimes;
 
 impl VisitMut for ElidedLifetimes {
     fn visit_receiver_mut(&mut self, receiver: &mut Receiver) {
-        if let Some((_, lifetime)) = &mut receiver.reference {
+        if let ReceiverKind::Reference(_, lifetime, _) = &mut receiver.kind {
             lifetime.get_or_insert(parse_quote!('future));
         }
         visit_mut::visit_receiver_mut(self, receiver);

@@ -7,8 +7,8 @@ use crate::{
 use proc_macro2::{Span, TokenStream};
 use quote::{format_ident, quote};
 use syn::{
-    Attribute, Error, FnArg, Ident, ImplItem, ImplItemFn, ItemImpl, LitInt, LitStr, Pat, Result, ReturnType,
-    Type, Visibility, ext::IdentExt as _,
+    Attribute, Error, FnArg, Ident, ImplItem, ImplItemFn, ItemImpl, LitInt, LitStr, Pat, Receiver,
+    ReceiverKind, Result, ReturnType, Type, Visibility, ext::IdentExt as _,
 };
 
 /// The attributes that make a method a request, in a table or in a vnode.
@@ -82,7 +82,7 @@ pub(crate) fn check_name(name: &LitStr) -> Result<()> {
 
 /// Returns the type whose own, concrete `impl` this is.
 pub(crate) fn type_of(block: &ItemImpl) -> Result<Ident> {
-    if let Some((_, path, _)) = &block.trait_ {
+    if let Some((path, _)) = &block.trait_ {
         return Err(Error::new_spanned(
             path,
             "this attribute goes on the type's own `impl`, not on that of a trait",
@@ -220,8 +220,8 @@ impl Call {
         };
         let mut inputs = sig.inputs.iter().peekable();
         match inputs.next() {
-            Some(FnArg::Receiver(me))
-                if me.reference.is_some() && (kind != "read" || me.mutability.is_none()) => {}
+            Some(FnArg::Receiver(Receiver { kind: ReceiverKind::Reference(_, _, mutability), .. }))
+                if kind != "read" || mutability.is_none() => {}
             _ => {
                 let me = if kind == "read" {
                     "`&self`: only an update changes anything"
@@ -277,7 +277,9 @@ impl Call {
             args,
             takes_ctx,
             refuses,
-            mutates: sig.receiver().is_some_and(|me| me.mutability.is_some()),
+            mutates: sig
+                .receiver()
+                .is_some_and(|me| matches!(me.kind, ReceiverKind::Reference(_, _, Some(_)))),
             is_for_partition: kind == "partition",
             is_deferred: deferred.is_some(),
             has_suffix: false,

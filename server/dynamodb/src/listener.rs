@@ -89,7 +89,6 @@ impl TableListener {
     }
 
     /// Returns the function that serves the interface on a listener of its own.
-    #[must_use]
     pub fn open(self: Arc<Self>) -> Serve {
         let mut config = ListenerConfig::new("DynamoDB connection", Bytes::from_static(OVERLOAD_RESPONSE));
         config.connections = self.metrics.connections.clone();

@@ -34,14 +34,12 @@ pub struct Config {
 }
 
 /// Prepares the S3 interface of a node, and returns the function that serves it. It answers 503 until S3 is enabled.
-#[must_use]
 pub fn open_with(context: &ListenerContext<'_>, store: Store, config: Config) -> Serve {
     let service = listener::Service::new(context, store, config);
     Box::new(move |listener, stop| Box::pin(service.serve(listener, stop)))
 }
 
 /// As [`open_with`], for a node with the default services.
-#[must_use]
 pub fn open(node: &Node<'_>, store: Store, config: Config) -> Serve {
     open_with(&node.into(), store, config)
 }

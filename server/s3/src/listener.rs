@@ -120,6 +120,12 @@ impl Service {
         limits.xml_max_body_size = body::DOCUMENT_BYTES_MAX;
         limits.post_object_max_file_size = body::FORM_FILE_BYTES_MAX as u64;
         limits.form_max_fields_size = body::FORM_FIELDS_BYTES_MAX;
+        // The listener applies its own limits, also to the first of two passes, which is a custom route.
+        limits.put_object_max_size = None;
+        limits.custom_route_max_body_size = None;
+        // The listener decides which requests may use version 2, and which operation a request names.
+        limits.enable_sig_v2 = true;
+        limits.operation_id_routing = false;
         let mut form_limits = limits.clone();
         form_limits.presigned_url_max_skew_time_secs = u32::MAX;
 
@@ -334,6 +340,7 @@ impl Service {
         };
 
         let shares_origin = !self.domain.is_virtual_host(&parts.headers);
+        let hoisted = headers::hoisted(&parts.headers, &query);
         let request = Request::from_parts(parts, body);
         let mut response = match route.body {
             BodyKind::Form => {
@@ -344,11 +351,11 @@ impl Service {
                 self.call_s3s(route, request).await?
             }
             BodyKind::Xml(_) | BodyKind::Replica => {
-                Box::pin(self.call_twice(state, route, request, None)).await?
+                Box::pin(self.call_twice(state, route, request, &hoisted, None)).await?
             }
             _ => match normalize::headers(request.headers()) {
-                None => self.call_s3s(route, request).await?,
-                normalized => Box::pin(self.call_twice(state, route, request, normalized)).await?,
+                None if hoisted.is_empty() => self.call_s3s(route, request).await?,
+                normalized => Box::pin(self.call_twice(state, route, request, &hoisted, normalized)).await?,
             },
         };
 

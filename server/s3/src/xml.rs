@@ -50,7 +50,7 @@ pub(crate) fn canonicalize(document: &[u8], root: &Element) -> S3Result<String> 
         event = parser.next_markup()?;
     }
     match event {
-        Event::Start(start) if root.is_named(start.name().as_ref()) => parser.element(&start, root, "")?,
+        Event::Start(start) if start.name().into_inner() == root.name => parser.element(&start, root, "")?,
         _ => return Err(malformed(format_args!("the document must begin with <{}>", root.name))),
     }
 
@@ -118,8 +118,8 @@ impl<'a> Canonicalizer<'a> {
         let is_root = self.elements == 1;
         for (index, attribute) in start.attributes().enumerate() {
             let attribute = attribute.map_err(malformed)?;
-            let value = utf8(&attribute.value)?;
-            match utf8(attribute.key.as_ref())? {
+            let value = &*attribute.value;
+            match attribute.key.into_inner() {
                 _ if index == ATTRIBUTES_MAX => {
                     return Err(malformed(format_args!("<{name}> has too many attributes")));
                 }
@@ -147,8 +147,8 @@ impl<'a> Canonicalizer<'a> {
             };
 
             let name = start.name().into_inner();
-            let Some(child) = allowed.iter().find(|child| child.is_named(name)) else {
-                return Err(malformed(format_args!("<{}> is not supported in <{parent}>", utf8(name)?)));
+            let Some(child) = allowed.iter().find(|child| child.name == name) else {
+                return Err(malformed(format_args!("<{name}> is not supported in <{parent}>")));
             };
             self.element(&start, child, parent)?;
         }
@@ -185,12 +185,12 @@ impl<'a> Canonicalizer<'a> {
 }
 
 fn check_declaration(declaration: &BytesDecl<'_>, is_ascii: bool) -> S3Result<()> {
-    if *declaration.version().map_err(malformed)? != *b"1.0" {
+    if declaration.version().map_err(malformed)? != "1.0" {
         return Err(malformed("the XML version must be 1.0"));
     }
 
     let Some(encoding) = declaration.encoding() else { return Ok(()) };
-    match utf8(&encoding.map_err(malformed)?)?.to_ascii_lowercase().as_str() {
+    match encoding.map_err(malformed)?.to_ascii_lowercase().as_str() {
         "utf-8" | "utf8" => Ok(()),
         other if is_ascii && ASCII_SUPERSETS.contains(&other) => Ok(()),
         _ => Err(malformed("the encoding must be UTF-8")),
@@ -198,23 +198,19 @@ fn check_declaration(declaration: &BytesDecl<'_>, is_ascii: bool) -> S3Result<()
 }
 
 /// Refuses a literal carriage return. XML reads it as a line feed, which would name another key than the client meant.
-fn literal(text: &[u8]) -> S3Result<&str> {
-    if text.contains(&b'\r') {
+fn literal(text: &str) -> S3Result<&str> {
+    if text.contains('\r') {
         return Err(malformed("a carriage return in a value must be written as &#13;"));
     }
-    utf8(text)
+    Ok(text)
 }
 
 fn resolve(reference: &BytesRef<'_>) -> S3Result<char> {
-    let name = utf8(reference)?;
+    let name: &str = reference;
     let character = reference.resolve_char_ref().map_err(malformed)?;
     character
         .or_else(|| resolve_xml_entity(name)?.chars().next())
         .ok_or_else(|| malformed(format_args!("the entity &{name}; is not defined")))
-}
-
-fn utf8(bytes: &[u8]) -> S3Result<&str> {
-    str::from_utf8(bytes).map_err(malformed)
 }
 
 /// The reason is truncated, because it may quote a name of any length.

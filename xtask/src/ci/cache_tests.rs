@@ -95,13 +95,13 @@ fn the_cache_starts_empty_after_the_clock_went_back_or_the_wrapper_changed_or_it
     let clone = machine.clone_project("clone");
     let is_cold = || machine.run(&clone, BUILD_AND_RUN).has_compiled();
 
-    machine.run(&clone, &format!("{BUILD_AND_RUN} && touch -d tomorrow target/debug/deps/*"));
+    machine.run(&clone, &format!("{BUILD_AND_RUN} && touch -d tomorrow target/debug/build/*"));
     assert!(is_cold());
 
     fs::write(clone.join("xtask/rustc-wrapper.sh"), "other").unwrap();
     assert!(is_cold());
 
-    assert_eq!(machine.run(&clone, "truncate --size 100G target/debug/deps/sparse").code, Some(0));
+    assert_eq!(machine.run(&clone, "truncate --size 100G target/debug/build/sparse").code, Some(0));
     assert!(!machine.folder.path().join("cache/rondel/ci/tree").exists());
     assert!(is_cold());
     assert!(!is_cold());

@@ -292,7 +292,7 @@ fn of_item(item: &Item, public: Option<&str>, lines: &mut Lines<'_>) {
                 _ => None,
             };
             let Some(of) = of else { return };
-            if let Some((_, of_trait, _)) = &item.trait_ {
+            if let Some((of_trait, _)) = &item.trait_ {
                 if let Some(name) = of_trait.segments.last() {
                     lines.add(&format!("impl {} for {of}", text(name)));
                 }
@@ -377,9 +377,7 @@ fn fields(fields: &Fields) -> String {
 /// The types alone: callers don't see the names of parameters.
 fn signature(of: &Signature) -> String {
     let inputs = of.inputs.iter().map(|input| match input {
-        FnArg::Receiver(receiver) => {
-            text(receiver).replace("mut self", if receiver.reference.is_some() { "mut self" } else { "self" })
-        }
+        FnArg::Receiver(receiver) => text(&syn::Receiver { mutability: None, ..receiver.clone() }),
         FnArg::Typed(typed) => text(&typed.ty),
     });
     let inputs = inputs.collect::<Vec<_>>().join(", ");

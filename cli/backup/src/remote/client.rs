@@ -176,7 +176,8 @@ impl Client {
         }
         let action =
             self.bucket.complete_multipart_upload(credentials, key, upload, etags.iter().map(String::as_str));
-        let reply = self.transport.send(&action, None, action.clone().body().as_bytes())?;
+        let body = action.clone().body().map_err(io::Error::other)?;
+        let reply = self.transport.send(&action, None, body.as_bytes())?;
         // A retry finds no upload if the response to its first attempt was lost.
         if reply.status == 404 {
             let head = self.transport.send(&self.bucket.head_object(credentials, key), None, &[])?;

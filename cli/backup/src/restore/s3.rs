@@ -56,7 +56,7 @@ pub(crate) fn selected<'a>(
     let entries = directory.catalog(chain).flat_map(move |entry| match &entry {
         Ok(Entry::Bucket(bucket)) => {
             is_selected = options.includes_s3_bucket(&bucket.name);
-            held_back = Some(entry).filter(|_| is_selected);
+            held_back = is_selected.then_some(entry);
             [held_back.take_if(|_| options.key.is_none()), None]
         }
         Ok(Entry::Version { record, .. }) => {

@@ -124,8 +124,11 @@ fn retentions_obey_the_limit_of_the_cluster(dev: &Dev, client: &S3) {
 fn audit_log_has_contents_but_no_secrets(dev: &Dev, client: &S3) {
     deny(client, "GetObjectAcl", json!({"StringNotEquals": {"aws:referer": "hunter2"}}));
     ok(client.send("PUT", "/vault?acl", &[("x-amz-acl", "public-read")], b""));
+    let stranger = S3::new(&dev.address("node1", "s3"), ("GUESSED".into(), "wrong".into()));
+    assert_eq!(stranger.send("HEAD", "/vault", &[], b"").status, 403);
 
     for parts in [
+        ["login", "S3 access key GUESSED"],
         ["s3:CreateBucket", r#""object_lock":true"#],
         ["s3:ReplicateObject", r#""key":"earlier-replica""#],
         ["s3:PutBucketObjectLockConfiguration", "36500"],

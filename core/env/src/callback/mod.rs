@@ -192,7 +192,6 @@ impl Callback {
     }
 
     /// As [`run`](Self::run), on whichever thread polls the result.
-    #[must_use]
     pub fn guard<T: 'static>(
         &self,
         subject: Option<String>,

@@ -107,7 +107,7 @@ impl Counts {
     /// Decodes the output of [`Counts::to_bytes`]. A truncated last entry is ignored.
     pub fn from_bytes(bytes: &[u8]) -> Self {
         let count = |mut bytes: &[u8]| (StoreId(bytes.get_u128_le()), bytes.get_u64_le());
-        Self(bytes.chunks_exact(COUNT_BYTES).map(count).collect())
+        Self(bytes.as_chunks::<COUNT_BYTES>().0.iter().map(|record| count(record)).collect())
     }
 }
 

@@ -42,11 +42,11 @@ impl LateWrites {
 pub(crate) struct Late {
     shared: Arc<Shared>,
     at: Arc256,
-    owners: SmallVec<[NodeId; 2]>,
+    owners: SmallVec<NodeId, 2>,
 }
 
 impl Late {
-    pub(crate) fn new(shared: &Arc<Shared>, position: Position, owners: SmallVec<[NodeId; 2]>) -> Self {
+    pub(crate) fn new(shared: &Arc<Shared>, position: Position, owners: SmallVec<NodeId, 2>) -> Self {
         for owner in &owners {
             *shared.requests.late_writes.0.entry((*owner, arc_of(position))).or_default() += 1;
         }

@@ -71,7 +71,7 @@ impl KnownBatchCounts {
             let [boot, batches, before] = [(); 3].map(|()| bytes.get_u64_le());
             (store, Runs { boot, batches, before })
         };
-        Self(bytes.chunks_exact(RUNS_BYTES).map(runs).collect())
+        Self(bytes.as_chunks::<RUNS_BYTES>().0.iter().map(|record| runs(record)).collect())
     }
 }
 

@@ -33,7 +33,7 @@ impl std::panic::UnwindSafe for RequestTrace {}
 pub struct Timeline {
     /// The time in the listener's queues.
     pub queued: Duration,
-    pub calls: SmallVec<[Call; 3]>,
+    pub calls: SmallVec<Call, 3>,
     in_flight: usize,
     /// Since when a call has been in flight without a break.
     calling_since: Option<Instant>,

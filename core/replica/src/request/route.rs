@@ -20,7 +20,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub type Candidates = SmallVec<[NodeId; 4]>;
+pub type Candidates = SmallVec<NodeId, 4>;
 
 /// A request that one of several nodes runs.
 pub trait Routed: Send {

@@ -338,11 +338,11 @@ fn refuse_if_disks_are_sick(shared: &Shared, topology: &Topology, need: usize) -
 }
 
 /// The nodes that may coordinate an update, best first.
-pub fn coordinators(shared: &Shared, topology: &Topology, spec: &WriteSpec) -> SmallVec<[NodeId; 4]> {
+pub fn coordinators(shared: &Shared, topology: &Topology, spec: &WriteSpec) -> SmallVec<NodeId, 4> {
     let reach = shared.reach(shared.master.services[spec.service].code);
     let preferences = topology.preference_list(topology.partition(spec.at.position));
     let list = preferences.active(usize::from(spec.quorum.n), Use::Write, |node| reach.up(node));
-    let mut entries = SmallVec::<[Serving; 4]>::from_slice(list.entries());
+    let mut entries = SmallVec::<Serving, 4>::from(list.entries());
     entries.sort_by_key(|entry| {
         let node = entry.node;
         let unwilling = reach.reluctant(node) || reach.lacking(node);

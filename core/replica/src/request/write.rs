@@ -280,7 +280,7 @@ struct QuorumWrite {
     spec: WriteSpec,
     list: ActiveList,
     tally: Tally,
-    sent: SmallVec<[Sent; 4]>,
+    sent: SmallVec<Sent, 4>,
     item: Bytes,
     /// Whether the message has run, and `item` is its result.
     has_item: bool,
@@ -415,7 +415,7 @@ impl QuorumWrite {
         self.charge = charge;
 
         offer_to_links(&self.shared, &self.spec, &self.item);
-        let unsent: SmallVec<[AskId; 4]> = self.tally.unsent().map(|(id, _)| id).collect();
+        let unsent: SmallVec<AskId, 4> = self.tally.unsent().map(|(id, _)| id).collect();
         self.send_unless_backlogged(&unsent);
     }
 

@@ -65,8 +65,8 @@ pub enum Verdict {
 #[derive(Debug, Clone)]
 pub struct Tally {
     quorum: Quorum,
-    seats: SmallVec<[Seat; 3]>,
-    asks: SmallVec<[Ask; 3]>,
+    seats: SmallVec<Seat, 3>,
+    asks: SmallVec<Ask, 3>,
     /// Number of distinct nodes in the active list, which caps the number of nodes required.
     nodes_listed: u8,
     /// A further cap on the number of nodes required.
@@ -334,7 +334,7 @@ impl Tally {
 }
 
 /// Returns one unsent request per entry of the list.
-fn asks_of(list: &ActiveList) -> SmallVec<[Ask; 3]> {
+fn asks_of(list: &ActiveList) -> SmallVec<Ask, 3> {
     let serves = |node, seat: &Seat| {
         seat.member.node == node && list.entry(node).is_some_and(|entry| entry.owned >> seat.slot & 1 == 1)
     };

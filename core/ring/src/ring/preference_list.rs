@@ -68,8 +68,8 @@ pub struct ActiveList {
     partition: Partition,
     ver: Ver,
     n: u8,
-    seats: SmallVec<[Seat; 3]>,
-    entries: SmallVec<[Serving; 3]>,
+    seats: SmallVec<Seat, 3>,
+    entries: SmallVec<Serving, 3>,
 }
 
 impl ActiveList {
@@ -282,7 +282,7 @@ impl PreferenceList {
         })
     }
 
-    fn seats(&self, n: usize, use_: Use) -> (SmallVec<[Seat; 3]>, u8) {
+    fn seats(&self, n: usize, use_: Use) -> (SmallVec<Seat, 3>, u8) {
         let slots = (0u8..).zip(self.slots.iter().take(n.min(REPLICAS_MAX)));
         let count = slots.clone().count();
         let seats = slots.flat_map(|(slot, entry)| {

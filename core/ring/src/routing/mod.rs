@@ -141,7 +141,7 @@ pub struct Route {
     rules: RouteRules,
     phase: Phase,
     /// The candidates that are out for this round.
-    tried: SmallVec<[NodeId; 2]>,
+    tried: SmallVec<NodeId, 2>,
     probes: Vec<AwaitedProbe>,
     /// One of `tried` may take the request in a later round.
     may_recover: bool,

@@ -1,14 +1,13 @@
 //! Crash tests of redb on simulated disks: it survives every crash, and the test detects a disk that ignores syncs.
 
 use redb::{
-    Builder, Database, Durability, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition,
-    TableError,
+    BackendError, Builder, Database, Durability, ReadableDatabase, ReadableTable, StorageBackend,
+    TableDefinition, TableError,
 };
 use rondel_env::{Env, File, Rng};
 use rondel_sim::{CrashMode, Sim};
 use std::{
     collections::BTreeMap,
-    io,
     panic::{AssertUnwindSafe, catch_unwind},
     path::Path,
     sync::Arc,
@@ -22,24 +21,24 @@ type Rows = BTreeMap<u64, Vec<u8>>;
 struct Backend(Arc<dyn File>);
 
 impl StorageBackend for Backend {
-    fn len(&self) -> io::Result<u64> {
-        self.0.len()
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.0.len()?)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.read_at(offset, out)
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.0.read_at(offset, out)?)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.0.set_len(len)?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.sync()
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.0.sync()?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.write_at(offset, data)
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(self.0.write_at(offset, data)?)
     }
 }
 

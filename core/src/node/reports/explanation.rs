@@ -97,7 +97,6 @@ pub(crate) struct WaitReport {
 impl Operator<'_> {
     /// Explains a request that has just ended after `latency`. The future sends one message to each replica and waits up
     /// to two seconds, so limit the rate of calls.
-    #[must_use]
     pub fn explain(self, trace: &RequestTrace, latency: Duration) -> BoxFuture<Explanation> {
         let node = self.0.clone();
         let ended = node.shared.env.now();

@@ -2,7 +2,7 @@
 
 use super::{BLOCK_BYTES, Filter, KeyHash};
 use parking_lot::Mutex;
-use redb::{Database, ReadableDatabase as _, TableDefinition, WriteTransaction};
+use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition, WriteTransaction};
 use std::sync::atomic::{
     AtomicBool, AtomicU64,
     Ordering::{Acquire, Relaxed},
@@ -83,7 +83,7 @@ impl KeptFilter {
     /// Loads the persisted filter, and returns whether it fits.
     fn load(&self, database: &Database) -> Result<bool, redb::Error> {
         let transaction = database.begin_read()?;
-        for piece in transaction.open_table(BITS)?.range::<u64>(..)? {
+        for piece in transaction.open_table(BITS)?.range(..)? {
             let (number, bits) = piece?;
             self.sum_up(number.value(), bits.value());
             let number = usize::try_from(number.value()).unwrap_or(usize::MAX / PIECE_BYTES);
@@ -91,7 +91,7 @@ impl KeptFilter {
                 return Ok(false);
             }
         }
-        for list in transaction.open_table(ADDED)?.range::<u64>(..)? {
+        for list in transaction.open_table(ADDED)?.range(..)? {
             let (number, hashes) = list?;
             self.sum_up(number.value(), hashes.value());
             let (hashes, rest) = hashes.value().as_chunks::<HASH_BYTES>();
@@ -194,7 +194,7 @@ mod tests {
     fn rot(database: &Database, of: TableDefinition<'static, u64, &[u8]>, how: Rot) {
         let transaction = database.begin_write().unwrap();
         let mut table = transaction.open_table(of).unwrap();
-        let kept = table.extract_if(|_, _| true).unwrap().map(Result::unwrap);
+        let kept = table.extract_if(.., |_, _| true).unwrap().map(Result::unwrap);
         let kept: Vec<_> = kept.map(|(number, bytes)| (number.value(), bytes.value().to_vec())).collect();
         for (number, mut bytes) in kept {
             if let Some(number) = how(number, &mut bytes) {

@@ -5,7 +5,7 @@
 
 use super::{GROUP_CELLS, Group, Sums, decode, encode};
 use bytes::{Buf as _, BufMut as _};
-use redb::{Database, ReadableDatabase as _, TableDefinition, WriteTransaction};
+use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition, WriteTransaction};
 use std::sync::Arc;
 
 const JOURNAL: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("sums journal");
@@ -28,7 +28,7 @@ impl SumJournal {
             table => table?,
         };
         let mut records = Vec::new();
-        for entry in table.range::<u64>(..)? {
+        for entry in table.range(..)? {
             records.extend_from_slice(entry?.1.value());
             journal.entries += 1;
         }

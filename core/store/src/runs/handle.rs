@@ -38,7 +38,7 @@ impl RunHandle {
     /// Keeps the file open if the store has a descriptor to spare.
     pub(super) fn offer(&self, file: Arc<dyn File>) {
         let spare = &self.folder.spare_descriptors;
-        if spare.fetch_update(Relaxed, Relaxed, |count| count.checked_sub(1)).is_ok()
+        if spare.try_update(Relaxed, Relaxed, |count| count.checked_sub(1)).is_ok()
             && self.open.set(file).is_err()
         {
             spare.fetch_add(1, Relaxed);

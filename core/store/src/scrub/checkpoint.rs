@@ -64,7 +64,15 @@ impl Checkpoint {
             (record.get_u32_le() == crc32fast::hash(record))
                 .then(|| (record.get_u64_le(), record.get_u32_le()))
         };
-        VerifiedSegments(records.unwrap_or_default().chunks_exact(RECORD_BYTES).filter_map(decode).collect())
+        VerifiedSegments(
+            records
+                .unwrap_or_default()
+                .as_chunks::<RECORD_BYTES>()
+                .0
+                .iter()
+                .filter_map(|record| decode(record))
+                .collect(),
+        )
     }
 
     /// Records that a segment is intact up to `end`.

@@ -106,7 +106,7 @@ impl RowWriter<'_> {
         first: Change<'a>,
         later: &mut Peekable<impl Iterator<Item = Change<'a>>>,
     ) -> Result<(), redb::Error> {
-        let covering = self.table.range::<&[u8]>(first.0.as_ref()..)?.next().transpose()?;
+        let covering = self.table.range(first.0.as_ref()..)?.next().transpose()?;
         // Keys after the last block extend it.
         let extends = covering.is_none();
         let found = covering.map_or_else(|| self.table.last(), |covering| Ok(Some(covering)))?;

@@ -1,7 +1,7 @@
 //! Value log accounting: a data file's live bytes per segment, persisted in the same transactions as its rows.
 
 use parking_lot::Mutex;
-use redb::{Database, ReadableDatabase as _, TableDefinition};
+use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Bytes of live value records, by segment.
@@ -97,7 +97,7 @@ impl LiveValues {
         match transaction.open_table(LIVE_VALUES) {
             Err(redb::TableError::TableDoesNotExist(_)) => {}
             kept => {
-                for row in kept?.range::<u64>(..)? {
+                for row in kept?.range(..)? {
                     let (segment, bytes) = row?;
                     live.set(segment.value(), bytes.value());
                 }
@@ -106,7 +106,7 @@ impl LiveValues {
         match transaction.open_table(LIVE_VALUES_OF_PARTS) {
             Err(redb::TableError::TableDoesNotExist(_)) => {}
             kept => {
-                for row in kept?.range::<u64>(..)? {
+                for row in kept?.range(..)? {
                     let (number, pairs) = row?;
                     for pair in pairs.value().as_chunks::<8>().0.as_chunks::<2>().0 {
                         let [segment, bytes] = pair.map(u64::from_le_bytes);

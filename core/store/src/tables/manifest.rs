@@ -19,7 +19,7 @@ use crate::{
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
-use redb::{ReadableDatabase as _, TableDefinition, WriteTransaction};
+use redb::{ReadableDatabase as _, ReadableTable as _, TableDefinition, WriteTransaction};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// Two tables, and so two pages, hold the list of runs under [`LIST_KEY`]. Without the list, all rows would be lost.
@@ -46,7 +46,8 @@ impl Tables {
     /// Reads the list of runs. Blocks.
     pub(crate) fn listed_runs(&self) -> Result<Vec<ListedRun>, StoreError> {
         let listed = guarded(|| {
-            let list = self.database.begin_read()?.open_table(LISTS[0])?.get(LIST_KEY)?;
+            let table = self.database.begin_read()?.open_table(LISTS[0])?;
+            let list = table.get(LIST_KEY)?;
             Ok(list.and_then(|list| ListedRun::decode_all(list.value())))
         });
         listed?.ok_or_else(|| StoreError::Damaged("its list of runs is corrupt".to_owned()))

@@ -43,7 +43,7 @@ impl Snapshot {
 
         let rows = if self.layout == Layout::Plain { 1 } else { ASSUMED_BLOCK_ROWS };
         guarded(|| {
-            for entry in self.table.range::<&[u8]>(&keys.start[..]..&keys.end[..])?.rev() {
+            for entry in self.table.range(&keys.start[..]..&keys.end[..])?.rev() {
                 let (key, value) = entry?;
                 if budget.spend(rows, key.value().len() + value.value().len()) {
                     return Some(Bytes::copy_from_slice(key.value()))
@@ -73,7 +73,7 @@ fn look_up<T>(snapshot: &Snapshot, key: &[u8], take: fn(&[u8]) -> T) -> Result<O
     guarded(|| match snapshot.layout {
         Layout::Plain => Ok(snapshot.table.get(key)?.map(|value| take(value.value()))),
         Layout::Blocks | Layout::Runs => {
-            if let Some((last, block)) = snapshot.table.range::<&[u8]>(key..)?.next().transpose()? {
+            if let Some((last, block)) = snapshot.table.range(key..)?.next().transpose()? {
                 let rows = block::decode(last.value(), block.value())?;
                 match block::split_at_key(&rows, key) {
                     (_, None, []) => return Err(misplaced()),
@@ -92,7 +92,7 @@ pub(super) fn verify_block_before(
     table: &impl ReadableTable<&'static [u8], &'static [u8]>,
     key: &[u8],
 ) -> Result<(), redb::Error> {
-    match table.range::<&[u8]>(..key)?.next_back().transpose()? {
+    match table.range(..key)?.next_back().transpose()? {
         Some((last, _)) if last.value() >= key => Err(misplaced()),
         Some((last, block)) => block::verify(last.value(), block.value()).map(drop),
         None => Ok(()),
@@ -106,8 +106,8 @@ pub(crate) fn neighbors(snapshot: &Snapshot, key: &[u8]) -> Result<Vec<Vec<u8>>,
         return Ok(Vec::new());
     }
     guarded(|| {
-        let before = snapshot.table.range::<&[u8]>(..key)?.next_back().transpose()?;
-        let after = snapshot.table.range::<&[u8]>(key..)?.next().transpose()?;
+        let before = snapshot.table.range(..key)?.next_back().transpose()?;
+        let after = snapshot.table.range(key..)?.next().transpose()?;
         let [before, after] = [before, after].map(|entry| entry.map(|(key, _)| key.value().to_vec()));
         if before.as_deref() >= Some(key) || after.as_deref().is_some_and(|after| after <= key) {
             return Err(misplaced());
@@ -242,7 +242,7 @@ impl<'a> TreeRows<'a> {
 
         // A block that ends after the upper bound may start before it.
         let end = if layout == Layout::Blocks { Bound::Unbounded } else { upper };
-        let entries = guarded(|| Ok(snapshot.table.range::<&[u8]>((lower, end))?))?;
+        let entries = guarded(|| Ok(snapshot.table.range((lower, end))?))?;
         Ok(Self { entries, layout, lower, upper, block: Default::default() })
     }
 

@@ -33,7 +33,7 @@ struct SharedQueue<T>(Mutex<Queue<T>>);
 impl<T> std::panic::RefUnwindSafe for SharedQueue<T> {}
 
 struct Queue<T> {
-    items: SmallVec<[T; 4]>,
+    items: SmallVec<T, 4>,
     receiver: Option<Waker>,
 }
 

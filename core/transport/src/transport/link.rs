@@ -104,7 +104,7 @@ impl From<Bytes> for RequestBody {
 struct Ask {
     correlation: u64,
     head: Head,
-    key: SmallVec<[u8; 64]>,
+    key: SmallVec<u8, 64>,
     body: RequestBody,
     deadline: Instant,
     _held: Reservation,
@@ -209,7 +209,7 @@ impl Link {
         if let Some(progress) = self.progress() {
             progress.note_use();
         }
-        let key = SmallVec::from_slice(key);
+        let key = SmallVec::from(key);
         let ask = Ask { correlation, head, key, body, deadline, _held: held };
         // If the link has ended meanwhile, `end` has failed this request and the lane drops it.
         if frame_bytes > FRAME_INLINE_BYTES_MAX {

@@ -7,8 +7,9 @@ use crate::{
 };
 use quote::ToTokens;
 use syn::{
-    Attribute, Error, FnArg, Ident, ImplItem, ImplItemFn, ItemImpl, Meta, Pat, PatType, Result, ReturnType,
-    Signature, Type, Visibility, ext::IdentExt as _, parse_quote, visit_mut::VisitMut,
+    Attribute, Error, FnArg, Ident, ImplItem, ImplItemFn, ItemImpl, Meta, Pat, PatType, Receiver,
+    ReceiverKind, Result, ReturnType, Signature, Type, Visibility, ext::IdentExt as _, parse_quote,
+    visit_mut::VisitMut,
 };
 
 /// The methods that `Entities` has already, and that compete with those of the generated trait.
@@ -148,7 +149,11 @@ fn check_signature(sig: &Signature, kind: MethodKind) -> Result<()> {
 
     let may_change = matches!(kind, MethodKind::Call(_) | MethodKind::Wake);
     match sig.receiver() {
-        Some(me) if me.reference.is_some() && (may_change || me.mutability.is_none()) => Ok(()),
+        Some(Receiver { kind: ReceiverKind::Reference(_, _, mutability), .. })
+            if may_change || mutability.is_none() =>
+        {
+            Ok(())
+        }
         _ if may_change => refuse(&sig.ident, "this method needs `&self` or `&mut self`"),
         _ => refuse(&sig.ident, "take `&self`: only a `#[call(1)]` or a `#[wake]` changes the state"),
     }

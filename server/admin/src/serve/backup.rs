@@ -296,7 +296,7 @@ fn respond(sending: BackupStream) -> Response {
     let pieces = stream::unfold(Some(sending), move |sending: Option<BackupStream>| async move {
         let mut sending = sending?;
         let reason = match sending.piece().await {
-            Ok((piece, goes_on)) => return Some((Ok(piece), Some(sending).filter(|_| goes_on))),
+            Ok((piece, goes_on)) => return Some((Ok(piece), goes_on.then_some(sending))),
             Err(RequestError::Refused(reason)) if sending.is_of_changes => {
                 let mut notice = BytesMut::new();
                 ChangeNotice::Untracked(reason).put(&mut notice);

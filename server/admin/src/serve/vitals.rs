@@ -137,7 +137,7 @@ impl Watch {
         self.0.lock().vitals.link_lag_max_s = Some(link_lag_max_s);
         let env = cluster.env().clone();
         let (began, started_often) = (env.now(), cluster.was_started_often());
-        for look in 1.. {
+        for look in 1..usize::MAX {
             cluster.refresh_metrics();
             let now = env.now();
             let place = dir.clone();

@@ -50,7 +50,10 @@ impl Service {
         // `s3s` shows the cause only in its response.
         let xml = response.body().bytes().unwrap_or_default();
         let key_id = claims.key_id(state);
-        match error_field(&xml, "Code").as_deref() {
+        // The response to a HEAD has no document. Before admission, only its signature can have been refused.
+        let is_refused_head = xml.is_empty() && caller.is_none() && key_id.is_some();
+        let code = error_field(&xml, "Code");
+        match code.as_deref().or(is_refused_head.then_some("SignatureDoesNotMatch")) {
             Some("QuotaExceeded") => false,
             Some("SignatureDoesNotMatch" | "InvalidAccessKeyId") => {
                 self.gate.audit_failed_login(&state.guest, key_id.as_deref());

@@ -138,13 +138,17 @@ pub(super) fn check(
 }
 
 fn check_signed(headers: &HeaderMap, signed: &str) -> S3Result<()> {
-    let needs_signature =
-        |name: &&str| name.starts_with("x-amz-") && *name != CONTENT_SHA256 || *name == "host";
-    let mut names = headers.keys().map(HeaderName::as_str).filter(needs_signature);
-    match names.find(|name| !signed.split(';').any(|signed| signed == *name)) {
+    match unsigned(headers, signed).next() {
         Some(name) => Err(s3_error!(AccessDenied, "the header {name} is not signed")),
         None => Ok(()),
     }
+}
+
+/// Returns the headers that need a signature, and that the list `signed` omits.
+fn unsigned<'a>(headers: &'a HeaderMap, signed: &'a str) -> impl Iterator<Item = &'a HeaderName> {
+    let needs_signature = |name: &str| name.starts_with("x-amz-") && name != CONTENT_SHA256 || name == "host";
+    let is_signed = |name: &str| signed.split(';').any(|signed| signed == name);
+    headers.keys().filter(move |name| needs_signature(name.as_str()) && !is_signed(name.as_str()))
 }
 
 /// Refuses a region that `s3s` can't represent, such as s3cmd's default `US`. After this error, s3cmd signs again with
@@ -269,6 +273,14 @@ fn hoist(query: &Query, headers: &mut HeaderMap) -> S3Result<()> {
         }
     }
     Ok(())
+}
+
+/// Returns the headers that [`check`] has taken from a presigned URL of version 4. `s3s` would refuse them as unsigned.
+pub(super) fn hoisted(headers: &HeaderMap, query: &Query) -> Vec<HeaderName> {
+    let Some(signed) = query.get("X-Amz-Signature").and(query.get("X-Amz-SignedHeaders")) else {
+        return Vec::new();
+    };
+    unsigned(headers, signed).cloned().collect()
 }
 
 /// Applies parameters such as `Content-Type` and `Content-MD5` in the presigned URL of a write. Version 4 signs the

@@ -17,7 +17,7 @@ use crate::{
     operations::OriginalHeaders,
     xml::{self, schema::Element},
 };
-use http::{Extensions, HeaderMap, Method, Request, Response, Uri, header, request::Parts};
+use http::{Extensions, HeaderMap, HeaderName, Method, Request, Response, Uri, header, request::Parts};
 use rondel_core::env::Env;
 use rondel_server::admission::RequestMemory;
 use s3s::{Body, S3Error, S3Request, S3Response, S3Result, TrailingHeaders, route::S3Route, s3_error};
@@ -61,17 +61,22 @@ impl S3Route for SignatureCheck {
 
 impl Service {
     /// Runs an operation with the canonical form of its XML body, if it takes one, and with any `normalized` headers.
+    /// The signature check does not see the `hoisted` headers, which it verifies as parameters of the URL.
     pub(super) async fn call_twice(
         &self,
         state: &RequestState,
         route: &Route,
         request: Request<Body>,
+        hoisted: &[HeaderName],
         normalized: Option<HeaderMap>,
     ) -> S3Result<Response<Body>> {
         let bucket = self.domain.bucket_of(&request);
         let (mut parts, body) = request.into_parts();
         let mut first_pass = Request::from_parts(parts.clone(), body);
         first_pass.extensions_mut().insert(FirstPass);
+        for name in hoisted {
+            first_pass.headers_mut().remove(name);
+        }
         let mut response = self.call_s3s(route, first_pass).await?;
         let Some(verified) = response.extensions_mut().remove::<VerifiedRequest>() else {
             return Ok(response);

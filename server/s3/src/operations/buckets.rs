@@ -58,6 +58,7 @@ pub(super) async fn list_buckets(
             break;
         }
         buckets.push(s3s::dto::Bucket {
+            bucket_arn: None,
             bucket_region: bucket_region.clone(),
             creation_date: Some(dto::timestamp(summary.created_ms)),
             name: Some(summary.name),
@@ -91,7 +92,7 @@ pub(super) async fn create_bucket(
         }
         Err(error) => return Err(to_s3(error)),
     }
-    Ok(S3Response::new(CreateBucketOutput { location: Some(format!("/{name}")) }))
+    Ok(S3Response::new(CreateBucketOutput { bucket_arn: None, location: Some(format!("/{name}")) }))
 }
 
 fn initial_documents(input: &CreateBucketInput) -> S3Result<BTreeMap<String, String>> {

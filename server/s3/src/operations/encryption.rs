@@ -76,6 +76,7 @@ pub(super) async fn get_bucket_encryption(
     let default = ServerSideEncryptionByDefault { sse_algorithm, kms_master_key_id: None };
     let rules = vec![ServerSideEncryptionRule {
         apply_server_side_encryption_by_default: Some(default),
+        blocked_encryption_types: None,
         bucket_key_enabled: Some(scope.bucket.documents.contains_key(BUCKET_KEY_DOCUMENT)),
     }];
     let server_side_encryption_configuration = Some(ServerSideEncryptionConfiguration { rules });
@@ -92,6 +93,7 @@ pub(super) async fn put_bucket_encryption(
             ServerSideEncryptionRule {
                 apply_server_side_encryption_by_default: Some(default),
                 bucket_key_enabled,
+                ..
             },
         ] = input.server_side_encryption_configuration.rules.as_slice()
         else {

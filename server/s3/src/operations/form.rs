@@ -3,11 +3,17 @@
 //! The fields before the file are parsed here, and passed on in a canonical encoding. So s3s, which checks them against
 //! the signed policy, can't see other values than the operation does.
 
+mod file_end;
+
+use self::file_end::close_after_file;
 use super::{dto, is_encryption_header, tags};
 use crate::xml::{self, schema};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use http::{Method, Request, header::CONTENT_TYPE};
+use http::{
+    Method, Request,
+    header::{CONTENT_LENGTH, CONTENT_TYPE},
+};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use percent_encoding::percent_decode_str;
@@ -91,12 +97,17 @@ pub(crate) async fn prepare_form(request: Request<Body>) -> S3Result<Request<Bod
         })?;
     form.check_supported()?;
     form.check(parts.uri.path().trim_matches('/'))?;
-    let mut head = vec![Ok(Bytes::from(form.encode(&boundary)))];
-    head.extend(start[file_at..].chunks(FRAME_BYTES).map(|frame| Ok(Bytes::copy_from_slice(frame))));
+    let head = Bytes::from(form.encode(&boundary));
+    let file_start: Vec<_> =
+        start[file_at..].chunks(FRAME_BYTES).map(|frame| Ok(Bytes::copy_from_slice(frame))).collect();
     let kind = format!("multipart/form-data; boundary=\"{boundary}\"").try_into();
     parts.headers.insert(CONTENT_TYPE, kind.map_err(s3s::S3Error::internal_error)?);
+    // s3s would derive the size of the file from the length, which the rewritten form no longer has.
+    parts.headers.remove(CONTENT_LENGTH);
     parts.extensions.insert(form);
-    let frames = stream::iter(head).chain(body).map_ok(Frame::data);
+
+    let rest = stream::iter(file_start).chain(body);
+    let frames = stream::iter([Ok(head)]).chain(close_after_file(rest, &boundary)).map_ok(Frame::data);
     Ok(Request::from_parts(parts, Body::http_body_unsync(StreamBody::new(frames))))
 }
 

@@ -14,16 +14,10 @@ pub(super) enum Content {
     Integer,
     /// One of these words, which describe what the store does in any case.
     OneOf(&'static [&'static str]),
-    /// As `Children`, for an element that `s3s` does not know. It is checked, and then left out.
+    /// As `Children`, for an element that has no effect. It is checked, and then left out.
     Omitted(&'static [Element]),
     /// Any of these elements, in any order.
     Children(&'static [Element]),
-}
-
-impl Element {
-    pub(super) fn is_named(&self, name: &[u8]) -> bool {
-        self.name.as_bytes() == name
-    }
 }
 
 pub(crate) const ACL: Element =

@@ -68,18 +68,21 @@ fn mutated_document_is_refused_or_read_as_an_independent_parser_reads_it() {
         let Some(keys) = deleted_keys(&document) else { continue };
 
         let text = str::from_utf8(&document).unwrap();
-        let tree = match roxmltree::Document::parse(text) {
-            Ok(tree) => tree,
-            // Control characters, a literal `]]>` and the target of a processing instruction are not checked.
-            Err(roxmltree::Error::InvalidCharacterData(_)) => continue,
-            Err(roxmltree::Error::InvalidName(_)) if text.contains("<?") => continue,
-            Err(roxmltree::Error::MalformedEntityReference(_))
-                if keys.concat().contains(char::is_control) =>
-            {
-                continue;
-            }
-            Err(error) => panic!("seed {seed}: {text:?} was accepted: {error}"),
-        };
+        let tree =
+            match roxmltree::Document::parse(text) {
+                Ok(tree) => tree,
+                // Control characters, a literal `]]>` and the target of a processing instruction are not checked.
+                Err(roxmltree::Error::InvalidCharacterData(_)) => continue,
+                Err(
+                    roxmltree::Error::InvalidName(_) | roxmltree::Error::InvalidChar2("a whitespace", ..),
+                ) if text.contains("<?") => continue,
+                Err(roxmltree::Error::MalformedEntityReference(_))
+                    if keys.concat().contains(char::is_control) =>
+                {
+                    continue;
+                }
+                Err(error) => panic!("seed {seed}: {text:?} was accepted: {error}"),
+            };
         let expected: Vec<String> = tree
             .descendants()
             .filter(|node| node.has_tag_name("Key"))

@@ -129,7 +129,7 @@ fn keep_writing(through: &Cluster) -> Arc<Mutex<Vec<String>>> {
     for writer in 0..16 {
         let (counts, env, done) = (through.table::<Count>(), through.env().clone(), done.clone());
         through.env().spawn("writer", async move {
-            for number in 0_u32.. {
+            for number in 0..u32::MAX {
                 let key = format!("{writer}-{number}");
                 match counts.update(&key, Add { amount: 1 }).await {
                     Ok(_) => done.lock().unwrap().push(key),

@@ -17,7 +17,7 @@ async fn write(client: &Client, key: &str, options: PutOptions) {
 /// Writes new keys through a node, for ever.
 async fn keep_writing(nodes: &Nodes, node: u32) {
     let client = nodes.client(node).await;
-    for key in 0.. {
+    for key in 0..u64::MAX {
         let key = format!("new-{key}");
         // A write may be in flight to a node that fails.
         _ = client.put(&bucket(), Some(key.as_bytes()), Content::text("x"), PutOptions::default()).await;

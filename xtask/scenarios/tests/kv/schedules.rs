@@ -129,7 +129,7 @@ fn a_young_cluster_under_load_says_of_a_key_that_it_is_not_there(seed: u64, coun
         for (writer, client) in clients.iter().cycle().take(24).enumerate() {
             let client = client.clone();
             nodes.control().spawn("writer", async move {
-                for number in 0.. {
+                for number in 0..u64::MAX {
                     let (key, content) = (format!("{writer}-{number}"), Content::text("-"));
                     let _ = client.put(&bucket(), Some(key.as_bytes()), content, PutOptions::default()).await;
                 }

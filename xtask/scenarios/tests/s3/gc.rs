@@ -276,10 +276,7 @@ fn lifecycle_rules_expire_what_they_select() {
         let Client { store, bucket } = &*client;
         for key in ["logs/a", "other", "other", "other", "tagged", "tagged", "tagged"] {
             client.put(key, b"").await.unwrap();
-            store
-                .annotate(bucket, key, None, Some(tags.clone()).filter(|_| key == "tagged"), None)
-                .await
-                .unwrap();
+            store.annotate(bucket, key, None, (key == "tagged").then(|| tags.clone()), None).await.unwrap();
         }
         for key in ["logs/b", "other"] {
             client.begin(key).await.unwrap();

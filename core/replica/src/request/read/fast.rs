@@ -23,7 +23,7 @@ use std::{sync::Arc, time::Instant};
 pub(super) struct FastRead {
     partition: Partition,
     /// The owners that were asked, each with the mask of its slot. The first returns the item, and the others digests.
-    owners: SmallVec<[(NodeId, u16); 2]>,
+    owners: SmallVec<(NodeId, u16), 2>,
     sent_at: Instant,
     answers: Inbox<Incoming>,
 }
@@ -41,7 +41,7 @@ impl FastRead {
             return None;
         }
         let (partition, sent_at) = (topology.partition(spec.at.position), shared.env.now());
-        let mut ranked = SmallVec::<[_; 4]>::new();
+        let mut ranked = SmallVec::<_, 4>::new();
         for (slot, entry) in topology.slots(partition).slots.get(..n.into())?.iter().enumerate() {
             let node = entry.owner.node;
             if !entry.is_stable() || !reach.up(node) || ranked.iter().any(|(_, _, other)| *other == node) {

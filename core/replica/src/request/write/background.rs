@@ -138,7 +138,7 @@ impl QuorumWrite {
     }
 
     /// Returns the owners that have not acknowledged the item, even in memory.
-    fn not_there(&self) -> SmallVec<[NodeId; 2]> {
+    fn not_there(&self) -> SmallVec<NodeId, 2> {
         let has = |seat: &Seat| {
             let mut asks = self.tally.asks().map(|(_, ask)| ask);
             asks.any(|ask| {

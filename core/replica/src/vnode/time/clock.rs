@@ -44,7 +44,7 @@ impl NodeClock {
         let after = |last: u64| later_than(unless_future(Hlc(last), now_ms), now_ms, adopted);
         // The closure is total, so the update always succeeds.
         let step = |last| Some(after(last).0);
-        let last = self.last.fetch_update(Relaxed, Relaxed, step).unwrap_or_else(|last| last);
+        let last = self.last.try_update(Relaxed, Relaxed, step).unwrap_or_else(|last| last);
 
         let kept = after(last);
         if kept.0 >= self.near.load(Relaxed) {

@@ -420,7 +420,7 @@ fn a_segment_that_is_gone_is_a_loss() {
     for (gone, from) in [(0, 1), (1, 2)] {
         let machine = Machine::new();
         let mut life = machine.open();
-        for name in [b'a', b'b', b'c'] {
+        for name in *b"abc" {
             life.append(&[(name, 16 << 10)]);
         }
         drop(life);
@@ -730,7 +730,7 @@ fn a_file_that_a_killed_process_has_made_does_not_go_with_the_power() {
 fn only_what_no_store_file_needs_is_written_over() {
     let machine = Machine::new();
     let mut life = machine.open();
-    for name in [b'a', b'b', b'c'] {
+    for name in *b"abc" {
         life.append(&[(name, 16 << 10)]);
     }
     let segments = life.segments.lock();

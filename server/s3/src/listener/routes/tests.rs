@@ -76,7 +76,7 @@ fn harmless_additions_of_clients_are_accepted() {
     }
 }
 
-/// Refuses every request, with the name of the operation that `s3s` has chosen as the message.
+/// Refuses every request, and names the operation that `s3s` has chosen in a header.
 struct OperationReporter;
 
 impl s3s::S3 for OperationReporter {}
@@ -84,7 +84,10 @@ impl s3s::S3 for OperationReporter {}
 #[async_trait::async_trait]
 impl S3Access for OperationReporter {
     async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
-        Err(s3_error!(AccessDenied, "{}", request.s3_op().name()))
+        let mut error = s3_error!(AccessDenied);
+        let name = request.s3_op().name().parse().unwrap();
+        error.set_headers(http::HeaderMap::from_iter([(http::HeaderName::from_static("operation"), name)]));
+        Err(error)
     }
 }
 
@@ -112,8 +115,11 @@ fn random_request_is_refused_or_routed_as_s3s_routes_it() {
         };
 
         let response = service.call(http::Request::from_parts(parts(&request), s3s::Body::empty()));
-        let error = response.now_or_never().unwrap().unwrap().body().bytes().unwrap();
-        assert!(str::from_utf8(&error).unwrap().contains(&format!(">{name}<")), "{request}: {error:?}");
+        let response = response.now_or_never().unwrap().unwrap();
+        assert!(
+            response.headers().get("operation").is_some_and(|chosen| chosen == name),
+            "{request}: {response:?}"
+        );
         reached.insert(name);
     }
     assert_eq!(reached.len(), ROUTES.len() - 2);

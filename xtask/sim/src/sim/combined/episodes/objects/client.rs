@@ -124,7 +124,7 @@ impl Worker {
             number,
             rng: cluster.control().rng(&format!("client {number}")),
             plan: plan.clone(),
-            home: Some(number % plan.homes).filter(|_| number < plan.clients),
+            home: (number < plan.clients).then(|| number % plan.homes),
             began: cluster.control().elapsed(),
             known: BTreeMap::new(),
         }
