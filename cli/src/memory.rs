@@ -30,8 +30,8 @@ thread_local! {
 
 /// mimalloc, which suits a node's pattern of small messages that one thread allocates and another frees.
 ///
-/// It purges free pages only after a delay, and only when it next frees some. So the copies of a large value would add up although
-/// they do not exist at once. It also keeps a few megabytes for each size of block and thread, while one such block is in use.
+/// It keeps a few megabytes for each size of block and thread while one such block is in use, and the blocks that other threads
+/// free until their owner next looks. So the copies of a large value would add up although they do not exist at once.
 struct NodeAllocator;
 
 #[expect(unsafe_code, reason = "an allocator is unsafe to implement")]
@@ -98,16 +98,14 @@ pub(crate) fn in_small_pages() {
 /// has no room. `MIMALLOC_PURGE_DELAY` overrides this.
 #[expect(unsafe_code, reason = "no library has a safe function for it")]
 pub(crate) fn set_purge_delay(memory_bytes: Option<u64>) {
-    /// `mi_option_purge_delay` of `mimalloc.h`, which the bindings omit.
-    const OPTION: libmimalloc_sys::mi_option_t = 15;
     const AMPLE_MEMORY_BYTES: u64 = 2 << 30;
 
     let is_small = memory_bytes.is_some_and(|bytes| bytes < AMPLE_MEMORY_BYTES);
     IS_SMALL.store(is_small, Relaxed);
-    let delay_ms = if is_small { 10 } else { 10_000 };
+    let delay_ms = if is_small { 0 } else { 10_000 };
 
     // SAFETY: the call stores one integer, before the node starts its threads.
-    unsafe { libmimalloc_sys::mi_option_set_default(OPTION, delay_ms) }
+    unsafe { libmimalloc_sys::mi_option_set_default(libmimalloc_sys::mi_option_purge_delay, delay_ms) }
 }
 
 /// The park hook of a node's threads. Memory freed by other threads returns to the allocating thread's heap, and only
