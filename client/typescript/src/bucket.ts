@@ -624,7 +624,7 @@ export function tokenOf({ token }: WireObject): bigint | undefined {
 }
 
 function pairsOf<T>(entries: Iterable<readonly [ByteString, T]> | Record<string, T>): (readonly [ByteString, T])[] {
-  if (!(Symbol.iterator in Object(entries))) {
+  if (!(Symbol.iterator in (Object(entries) as object))) {
     checkArgument("entries", entries, "an object");
     return Object.entries(entries as Record<string, T>);
   }

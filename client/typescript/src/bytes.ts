@@ -56,6 +56,6 @@ export function bucketPath(type: string, bucket: ByteString): string {
 
 function checkedText(text: unknown): string {
   if (typeof text !== "string") throw new TypeError(`expected a string or a Uint8Array, not ${typeof text}`);
-  if (/\p{Surrogate}/u.test(text)) throw new TypeError("a string has a lone surrogate, which UTF-8 cannot hold");
+  if (!text.isWellFormed()) throw new TypeError("a string has a lone surrogate, which UTF-8 cannot hold");
   return text;
 }

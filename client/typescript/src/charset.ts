@@ -1,14 +1,12 @@
 /**
  * Decodes text in a named charset, to the same characters as Python's codecs.
  *
- * `TextDecoder` alone would not: it ignores UTF-16's byte order, takes several names for a related charset, and in
- * Node 20 reads windows-1252 as Latin-1. An update would then store the wrong text.
+ * `TextDecoder` alone would not: it ignores UTF-16's byte order, and takes several names for a related charset.
+ * An update would then store the wrong text.
  */
 
 import { toBuffer } from "./bytes.js";
 
-/** The characters of the bytes 0x80 to 0x9f in windows-1252. Its five unassigned bytes remain control characters. */
-const WINDOWS_1252 = "€\x81‚ƒ„…†‡ˆ‰Š‹Œ\x8dŽ\x8f\x90‘’“”•–—˜™š›œ\x9džŸ";
 /** Charsets in which `TextDecoder` is exact. Its tables for the East Asian ones are vendors' variants. */
 const EXACT = /^(utf-8|iso-8859-\d+|koi8-[ru]|macintosh)$/;
 
@@ -23,7 +21,7 @@ export function decodeCharset(bytes: Uint8Array, charset: string): string {
     return new TextDecoder(isBigEndian ? "utf-16be" : "utf-16le", { fatal: true }).decode(bytes);
   }
   if (EXACT.test(decoder.encoding)) return decoder.decode(bytes);
-  if (decoder.encoding === "windows-1252") return decodeWestern(bytes, charset);
+  if (decoder.encoding === "windows-1252" && !charset.includes("1252")) return decodeLatin1(bytes, charset);
 
   const codePage = /^windows-(\d+)$/.exec(decoder.encoding)?.[1];
   if (codePage === undefined) throw new RangeError(`the charset ${charset} is not supported`);
@@ -35,13 +33,11 @@ export function decodeCharset(bytes: Uint8Array, charset: string): string {
   return withoutUnassigned(decoder.decode(bytes));
 }
 
-/** Decodes ASCII, Latin-1 or windows-1252, which `TextDecoder` does not tell apart. */
-function decodeWestern(bytes: Uint8Array, charset: string): string {
+/** Decodes ASCII or Latin-1, which `TextDecoder` takes for windows-1252. */
+function decodeLatin1(bytes: Uint8Array, charset: string): string {
   const latin1 = toBuffer(bytes).toString("latin1");
   if (/ascii|ansi/i.test(charset) && /[\x80-\xff]/.test(latin1)) throw new TypeError("a byte is not ASCII");
-  if (!charset.includes("1252")) return latin1;
-
-  return withoutUnassigned(latin1.replace(/[\x80-\x9f]/g, (byte) => WINDOWS_1252.charAt(byte.charCodeAt(0) - 0x80)));
+  return latin1;
 }
 
 /** Refuses the control and private-use characters that stand for a code page's unassigned bytes. */

@@ -26,6 +26,9 @@ export interface Connection {
 /** Returns a connection that opens on first use. One in the background does not keep the process alive. */
 export type Connector = (origin: string, isBackground: boolean) => Connection;
 
+/** undici would offer HTTP/2 over TLS, but the pools and `close` rely on one socket for each request under way. */
+const HTTP1_ONLY = { allowH2: false };
+
 /** @internal */
 export class UndiciConnection implements Connection {
   mayHaveSent = false;
@@ -39,11 +42,20 @@ export class UndiciConnection implements Connection {
     this.#origin = origin;
     this.#newDispatcher = () => {
       if (proxy !== undefined) {
-        return new ProxyAgent({ uri: proxy, connections: 1, proxyTunnel: false, requestTls: { secureContext } });
+        return new ProxyAgent({
+          ...HTTP1_ONLY,
+          uri: proxy,
+          connections: 1,
+          proxyTunnel: proxy.startsWith("https:"),
+          clientFactory: tunnelClient,
+          requestTls: { secureContext },
+        });
       }
 
       // undici's types omit that a connector returns its socket.
-      const open = buildConnector({ secureContext }) as (...args: Parameters<buildConnector.connector>) => Socket;
+      const open = buildConnector({ ...HTTP1_ONLY, secureContext }) as (
+        ...args: Parameters<buildConnector.connector>
+      ) => Socket;
       return new Client(origin, {
         keepAliveTimeout: IDLE_TIMEOUT_MS,
         connect: (options, callback) => {
@@ -61,7 +73,7 @@ export class UndiciConnection implements Connection {
     // undici waits for the global `setImmediate` before it reuses a socket, so under fake timers each serves once.
     if (isImmediateFaked()) {
       // The old dispatcher closes its idle socket by itself. Destroying it would pass a real timer to the fake
-      // `clearTimeout`, and undici throws if that timer fires after its socket was garbage collected.
+      // `clearTimeout`, which can't stop it.
       this.#dispatcher = this.#newDispatcher();
       Object.assign(options, { reset: true });
     }
@@ -71,25 +83,26 @@ export class UndiciConnection implements Connection {
     return new Promise((resolve, reject) => {
       const chunks: Buffer[] = [];
       let status = 0;
-      let fields: Buffer[] = [];
+      let fields: Record<string, string | string[] | undefined> = {};
 
       this.#dispatcher.dispatch(options, {
-        onConnect: () => {
+        onRequestStart: () => {
           this.mayHaveSent = true;
           this.#awaitsResponse = true;
         },
-        onHeaders: (code, rawFields) => {
+        onResponseStart: (_, code, received) => {
           status = code;
-          fields = rawFields;
-          return true;
+          fields = received;
         },
-        onData: (chunk) => chunks.push(chunk) > 0,
-        onComplete: () => {
+        onResponseData: (_, chunk) => chunks.push(chunk),
+        onResponseEnd: () => {
           this.#awaitsResponse = false;
           const bytes = chunks.length === 1 ? (chunks[0] as Buffer) : Buffer.concat(chunks);
-          resolve({ status, headers: { get: (name) => findHeader(fields, name) }, text: bytes.toString() });
+          resolve({ status, headers: { get: (name) => firstValue(fields[name]) }, text: bytes.toString() });
         },
-        onError: reject,
+        onResponseError: (_, error) => {
+          reject(error);
+        },
       });
     });
   }
@@ -129,6 +142,17 @@ export class FetchConnection implements Connection {
   }
 }
 
+/** Returns the client that asks a proxy for tunnels. */
+function tunnelClient(proxy: URL): Dispatcher {
+  const open = buildConnector(HTTP1_ONLY);
+  return new Client(proxy, {
+    connect: (options, callback) => {
+      // undici would pass even an IP address as the TLS server name, which Node.js refuses. Its default omits those.
+      open({ ...options, servername: undefined }, callback);
+    },
+  });
+}
+
 let probed: { setImmediate: unknown; isFaked: boolean } | undefined;
 
 /** Judges by what `setImmediate` returns, since tracing libraries also replace it, but still call the real one. */
@@ -141,11 +165,6 @@ function isImmediateFaked(): boolean {
   return probed.isFaked;
 }
 
-/** Looks in a list of alternating names and values. Most responses never need their headers decoded. */
-function findHeader(fields: Buffer[], name: string): string | null {
-  const at = fields.findIndex(
-    (field, index) =>
-      index % 2 === 0 && field.length === name.length && field.toString("latin1").toLowerCase() === name,
-  );
-  return at < 0 ? null : (fields[at + 1]?.toString("latin1") ?? null);
+function firstValue(field: string | string[] | undefined): string | null {
+  return (Array.isArray(field) ? field[0] : field) ?? null;
 }

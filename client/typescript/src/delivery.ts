@@ -74,5 +74,5 @@ function errorToWire(error: unknown): string | undefined {
 
   const text = typeof error === "string" || error instanceof Error ? error.toString() : inspect(error);
   // Nodes refuse lone surrogates. The cut can make one, so they are replaced after it.
-  return text.slice(0, ERROR_CHARACTERS_MAX).replace(/\p{Surrogate}/gu, "\uFFFD");
+  return text.slice(0, ERROR_CHARACTERS_MAX).toWellFormed();
 }

@@ -40,12 +40,9 @@ export class KeySlots {
 }
 
 async function within(deadline: Deadline, admission: Promise<void>): Promise<void> {
-  let timer: NodeJS.Timeout | undefined;
-  let stopListening: (() => void) | undefined;
-  const expiry = new Promise((resolve) => {
-    timer = setTimeout(resolve, deadline.expiry() ? 0 : deadline.remainingMs * WAIT_SHARE);
-    stopListening = onAbort(deadline.signal, resolve);
-  });
+  const { promise: expiry, resolve: expire } = Promise.withResolvers<unknown>();
+  const timer = setTimeout(expire, deadline.expiry() ? 0 : deadline.remainingMs * WAIT_SHARE);
+  const stopListening = onAbort(deadline.signal, expire);
 
   const isAdmitted = await Promise.race([admission.then(() => true), expiry.then(() => false)]);
   clearTimeout(timer);

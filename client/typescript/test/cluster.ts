@@ -4,7 +4,7 @@ import { execFile, spawn } from "node:child_process";
 import { randomInt } from "node:crypto";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
-import { createServer, Socket } from "node:net";
+import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
@@ -77,7 +77,6 @@ export async function startCluster(
   const exit = once(supervisor, "exit");
   process.on("exit", () => supervisor.kill());
   atEnd(async () => {
-    supervisor.ref();
     supervisor.kill();
     await exit;
     rmSync(cwd, { recursive: true });
@@ -86,10 +85,6 @@ export async function startCluster(
   for await (const line of createInterface(supervisor.stdout)) {
     const { nodes } = JSON.parse(line) as { nodes?: { http: string }[] };
     if (!nodes) continue;
-
-    // Early releases of Node.js 20 run a top-level `after` only once nothing keeps the process alive.
-    supervisor.unref();
-    if (supervisor.stdout instanceof Socket) supervisor.stdout.unref();
 
     await createBucketTypes(cwd);
     return nodes.map((node) => `http://${node.http}`);

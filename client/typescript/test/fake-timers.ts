@@ -16,20 +16,7 @@ const succeed: Reply = (response, body) => {
 /** Replaces `setImmediate` globally and in `node:timers`, as Sinon does, and `queueMicrotask`, as Jest does. */
 function fakeTimers(test: TestContext): void {
   test.mock.timers.enable();
-
-  // The fakes of Node.js 20.5 spare `setImmediate` and return numbers, which undici can't use. Jest's return objects.
-  if (typeof setTimeout(() => undefined) === "number") {
-    test.mock.timers.reset();
-    test.mock.method(globalThis, "setTimeout", neverFires);
-    test.mock.method(globalThis, "setImmediate", neverFires);
-    test.mock.method(globalThis, "clearImmediate", () => undefined);
-  }
-
   test.mock.method(globalThis, "queueMicrotask", () => undefined);
-}
-
-function neverFires(): object {
-  return { unref: neverFires };
 }
 
 /** Uses two buckets at once, so that one request waits for the connection. */

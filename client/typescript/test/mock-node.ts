@@ -66,9 +66,7 @@ export async function mock(test: TestContext, ...replies: Reply[]): Promise<Mock
     });
   });
   test.after(() => {
-    // In Node.js 20.5, `close` returns nothing.
-    server.close();
-    server.closeAllConnections();
+    server.close().closeAllConnections();
   });
 
   await once(server.listen(0, "127.0.0.1"), "listening");

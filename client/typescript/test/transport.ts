@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
-import { getEventListeners } from "node:events";
+import { getEventListeners, once } from "node:events";
+import { createServer, type AddressInfo } from "node:net";
 import { describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { runInNewContext } from "node:vm";
@@ -176,6 +177,30 @@ describe("transport", () => {
       proxy.requests.map(({ url }) => url),
       [`${node.url}/types/default/buckets/b/batch/get`],
     );
+  });
+
+  it("offers only HTTP/1.1 over TLS, to a node, through a proxy and to a proxy", async (test) => {
+    const alpnExtension = "\x00\x10\x00\x0b\x00\x09\x08http/1.1";
+    const hellos: string[] = [];
+    const server = createServer((socket) => {
+      socket.setEncoding("latin1").on("data", (received: string) => {
+        if (received.startsWith("CONNECT")) {
+          socket.write("HTTP/1.1 200 OK\r\n\r\n");
+          return;
+        }
+        hellos.push(received);
+        socket.destroy();
+      });
+    });
+    test.after(() => server.close());
+    await once(server.listen(0, "127.0.0.1"), "listening");
+    const address = `127.0.0.1:${(server.address() as AddressInfo).port}`;
+
+    for (const proxy of [undefined, `http://${address}`, `https://${address}`]) {
+      const client = connect(`https://${address}`, { proxy, attempts: 1, discover: false });
+      await assert.rejects(client.bucket("b").get("k"), { code: "unreachable" });
+      assert.ok(hellos.splice(0)[0]?.includes(alpnExtension), `with the proxy ${String(proxy)}`);
+    }
   });
 
   it("recognizes a refused connection in another realm's error, as under Jest", async (test) => {
