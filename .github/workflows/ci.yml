@@ -22,7 +22,7 @@ jobs:
     timeout-minutes: 180
     container:
       # .ci/setup installs packages of Debian 12.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Tests mount disks, create network namespaces, and need orphaned processes to be reaped.
       options: --privileged --init
     steps:
@@ -35,7 +35,7 @@ jobs:
       # The Node.js of Debian 12 is too old for the TypeScript client.
       - uses: actions/setup-node@v5
         with:
-          node-version: 22
+          node-version: 26
       # The checks install the tools that Debian lacks from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
         with:
