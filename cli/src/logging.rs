@@ -218,7 +218,7 @@ mod tests {
                     "rondel_core::gc::tombstones::answering",
                     "rondel_core::gc::pruning",
                     "rondel_core::gc::stale_replica",
-                    "rondel_replica::replication::live",
+                    "rondel_replication::live",
                     "rondel_core::maintenance::timers",
                     "rondel_replica::reindex",
                     "rondel_core::maintenance::migrate",
@@ -286,9 +286,8 @@ mod tests {
 
     #[test]
     fn the_more_specific_directive_wins_whichever_path_it_names() {
-        let shown = |filter: &str| {
-            shown!(filter, ["rondel_core::gc::tombstones", "rondel_replica::replication::live"])
-        };
+        let shown =
+            |filter: &str| shown!(filter, ["rondel_core::gc::tombstones", "rondel_replication::live"]);
         assert_eq!(shown("rondel_core::handoff::links=info,rondel_core::handoff=debug"), [true, false]);
         assert_eq!(shown("rondel_core::handoff=debug,rondel_core::gc=info"), [false, true]);
         assert_eq!(shown("info,rondel_core::handoff::links::live=debug"), [false, true]);

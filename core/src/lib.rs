@@ -179,11 +179,11 @@ pub use rondel_proto::{self as proto, Mergeable, entity, message, table, vnode, 
 #[doc(hidden)]
 pub use rondel_replica::metrics;
 use rondel_replica::{
-    anti_entropy, dispatch, handoff, origin, overload, reindex, replication, table_pages, thread_safe,
-    worker_names,
+    anti_entropy, dispatch, handoff, origin, overload, reindex, table_pages, thread_safe, worker_names,
 };
 #[doc(inline)]
 pub use rondel_replica::{local, pipe, request, table};
+use rondel_replication as replication;
 use rondel_ring::caspaxos;
 #[doc(hidden)]
 pub use rondel_ring::quorum;

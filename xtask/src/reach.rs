@@ -11,13 +11,14 @@ use std::{
 use xtask::cargo::{self, root, show, target_dir};
 
 /// The source folders that the report covers.
-const FOLDERS: [&str; 8] = [
+const FOLDERS: [&str; 9] = [
     "core/src",
     "core/ring/src",
     "core/membership/src",
     "core/transport/src",
     "core/store/src",
     "core/replica/src",
+    "core/replication/src",
     "kv/src",
     "dt/src",
 ];

@@ -42,7 +42,7 @@ const LAYER_ALIASES: &[(&str, &str)] = &[
     ("rondel_core::dispatch", "rondel_replica::dispatch"),
     ("rondel_core::handoff", "rondel_replica::handoff"),
     ("rondel_core::maintenance::reindex", "rondel_replica::reindex"),
-    ("rondel_core::replication", "rondel_replica::replication"),
+    ("rondel_core::replication", "rondel_replication"),
     ("rondel_core::request", "rondel_replica::request"),
     ("rondel_core::table", "rondel_replica::table"),
     ("rondel_core::transport", "rondel_transport::transport"),
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn a_directive_for_an_old_path_is_repeated_for_the_new_one() {
         let filter = with_aliases("info,rondel_core::handoff::links=debug", &[]);
-        assert!(filter.starts_with("rondel_replica::replication=debug,"), "{filter}");
+        assert!(filter.starts_with("rondel_replication=debug,"), "{filter}");
         assert!(filter.ends_with(",info,rondel_core::handoff::links=debug"), "{filter}");
         assert_eq!(with_aliases("old=trace", &[("old", "new")]), "new=trace,old=trace");
     }

@@ -20,7 +20,7 @@
 //! 4. `request/read.rs` and `request/write.rs`: Dynamo's coordinators, with read repair and sloppy quorums.
 //! 5. `handoff/hinted.rs` and `handoff/ownership.rs`: hinted handoff, and the transfer of slots.
 //! 6. `anti_entropy/`: the comparison of hash trees.
-//! 7. `request/register/`, `replication/` and `reindex.rs`: CASPaxos rounds, links between clusters, and index upkeep.
+//! 7. `request/register/` and `reindex.rs`: CASPaxos rounds, and index upkeep.
 //!
 //! The tests that need whole nodes are in `rondel-core`, in `src/replica_tests/`.
 
@@ -46,8 +46,6 @@ pub mod overload;
 pub mod pipe;
 #[doc(hidden)]
 pub mod reindex;
-#[doc(hidden)]
-pub mod replication;
 pub mod request;
 pub mod table;
 #[doc(hidden)]

@@ -32,7 +32,7 @@ pub(super) fn published(root: &Path) -> anyhow::Result<Vec<Library>> {
         // The first release had the parts of core in one crate.
         let name = package.get("name").and_then(Value::as_str).context("a package has no name")?;
         let name = name.trim_start_matches("rondel-");
-        let is_layer = ["env", "ring", "membership", "transport", "replica"].contains(&name);
+        let is_layer = ["env", "ring", "membership", "transport", "replica", "replication"].contains(&name);
         let (name, path) = match name {
             "env" => ("core", Some("env::")),
             "store" => ("core", Some("store::")),

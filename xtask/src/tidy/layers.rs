@@ -39,7 +39,6 @@ const CRATES: [(&str, Layers); 5] = [
             &["request", "local", "pipe"],
             &["table_pages"],
             &["handoff", "anti_entropy", "reindex"],
-            &["replication"],
         ],
     ),
     (

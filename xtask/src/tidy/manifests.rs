@@ -33,6 +33,19 @@ const MAY_USE: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "rondel-replication",
+        &[
+            "rondel-proto",
+            "rondel-env",
+            "rondel-sim",
+            "rondel-store",
+            "rondel-ring",
+            "rondel-membership",
+            "rondel-transport",
+            "rondel-replica",
+        ],
+    ),
+    (
         "rondel-core",
         &[
             "rondel-proto",
@@ -44,6 +57,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "rondel-transport",
             "rondel-spool",
             "rondel-replica",
+            "rondel-replication",
             "rondel-core",
         ],
     ),

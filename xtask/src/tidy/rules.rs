@@ -46,12 +46,13 @@ const IMPURE: [&[&str]; 13] = [
 ];
 
 /// Where I2 holds: core, and the crates that it consists of.
-const CORE: [&str; 8] = [
+const CORE: [&str; 9] = [
     "core/src",
     "core/ring/src",
     "core/membership/src",
     "core/transport/src",
     "core/replica/src",
+    "core/replication/src",
     "core/env/src",
     "core/sim/src",
     "core/store/src",
@@ -61,12 +62,13 @@ const CORE: [&str; 8] = [
 const APPLICATION_NOUNS: [&str; 6] = ["bucket", "crdt", "riak", "vclock", "rondel_kv", "rondel_dt"];
 
 /// Where I6 holds. (The simulator is run by tests, and tells their reader the seed.)
-const LIBRARIES: [&str; 26] = [
+const LIBRARIES: [&str; 27] = [
     "core/src",
     "core/ring/src",
     "core/membership/src",
     "core/transport/src",
     "core/replica/src",
+    "core/replication/src",
     "core/env/src",
     "core/store/src",
     "core/buckets/src",
@@ -107,12 +109,13 @@ const PROCESS_WIDE: [&[&str]; 12] = [
 ];
 
 /// The code that runs in the simulator's seeds.
-const SIMULATED: [&str; 16] = [
+const SIMULATED: [&str; 17] = [
     "core/src",
     "core/ring/src",
     "core/membership/src",
     "core/transport/src",
     "core/replica/src",
+    "core/replication/src",
     "core/sim/src",
     "core/store/src",
     "core/buckets/src",

@@ -318,7 +318,7 @@ async fn digests_of(shared: &Shared, part: Part, rows: &[(RowKey, ScannedRow)]) 
     digests
 }
 
-pub(crate) fn digest_of(service: &ErasedService, at: &RowKey, bytes: &Bytes) -> Option<Digest> {
+pub fn digest_of(service: &ErasedService, at: &RowKey, bytes: &Bytes) -> Option<Digest> {
     match service.row(at, bytes, false) {
         Ok(Row { body: Body::Item(item), .. }) => (service.digest)(&at.key, &item).ok(),
         _ => None,

@@ -137,7 +137,7 @@ pub fn has_fetched_all(shared: &Shared, topology: &Topology, services: &[usize],
 
 /// Returns the ranges in which this node may not have fetched all that the live owners had at `since`, and asks for a round
 /// if there are any.
-pub(crate) fn uncompared_since(shared: &Shared, topology: &Topology, since: Instant) -> Arcs {
+pub fn uncompared_since(shared: &Shared, topology: &Topology, since: Instant) -> Arcs {
     let comparisons = shared.anti_entropy.comparisons.all();
     let is_complete =
         |pair: &Pair| comparisons.get(&pair.key()).is_some_and(|it| it.complete_at >= Some(since));
@@ -495,12 +495,7 @@ fn sums_of(shared: &Shared, service: usize, partition: Partition, above: u8) -> 
 }
 
 /// Returns the partition if this node can compare it now: it is owned, stable, fully migrated and has no lost range.
-pub(crate) fn comparable(
-    shared: &Shared,
-    topology: &Topology,
-    service: usize,
-    partition: u16,
-) -> Option<Partition> {
+pub fn comparable(shared: &Shared, topology: &Topology, service: usize, partition: u16) -> Option<Partition> {
     let partition = Partition::at(partition, topology.placement().bits)?;
     let overlaps = |gap: &Gap| gap.first <= partition.last() && partition.first() <= gap.last;
     let is_durable = shared.master.services[service].storage == Storage::Durable;

@@ -29,7 +29,7 @@ pub(crate) type LiveRow = (usize, Bytes, Bytes);
 
 /// The queued writes, by link name.
 #[derive(Default)]
-pub(crate) struct Live {
+pub struct Live {
     is_wanted: AtomicBool,
     queues: Mutex<BTreeMap<String, Queue>>,
 }
@@ -64,7 +64,7 @@ impl Live {
     }
 
     /// Dequeues a link's writes, exceeding `bytes_max` by at most one row. Also returns the signal for further writes.
-    pub(crate) fn take(&self, link: &str, now: Instant, bytes_max: usize) -> (Vec<LiveRow>, Arc<Notify>) {
+    pub fn take(&self, link: &str, now: Instant, bytes_max: usize) -> (Vec<LiveRow>, Arc<Notify>) {
         let mut queues = self.queues.lock();
         self.is_wanted.store(true, Ordering::Relaxed);
         let queue = queues.entry(link.to_owned()).or_insert_with(|| Queue {

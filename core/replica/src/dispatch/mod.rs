@@ -131,7 +131,7 @@ pub struct Shared {
     pub bulk: Transport,
     pub metrics: Metrics,
     pub handoff: HandoffState,
-    pub(crate) replication: ReplicationState,
+    pub replication: ReplicationState,
     pub requests: RequestState,
     pub overload: OverloadState,
     pub peers: PeerState,
@@ -477,7 +477,7 @@ impl Shared {
     }
 
     /// As [`Shared::send`], on the connections for bulk transfers.
-    pub(crate) fn send_bulk(&self, to: NodeId, service: usize, message: Outgoing, reply: ReplyTo) {
+    pub fn send_bulk(&self, to: NodeId, service: usize, message: Outgoing, reply: ReplyTo) {
         if to == self.me {
             return self.send_to_self(service, message, reply);
         }

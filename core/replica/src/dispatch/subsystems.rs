@@ -257,7 +257,7 @@ pub struct MaintenanceState {
 
 /// State of cross-cluster replication.
 #[derive(Default)]
-pub(crate) struct ReplicationState {
+pub struct ReplicationState {
     /// Recent writes, queued for linked clusters that poll for them.
-    pub(crate) recent_writes: Live,
+    pub recent_writes: Live,
 }

@@ -13,6 +13,6 @@ pub(super) const LOST_MAX: Duration = Duration::from_secs(4);
 pub(super) const BUSY_MAX: Duration = Duration::from_millis(500);
 
 /// Returns whether a failure indicates a node that has stopped or is not ready yet.
-pub(crate) fn is_of_a_lost_node(failure: &Failure) -> bool {
+pub fn is_of_a_lost_node(failure: &Failure) -> bool {
     matches!(failure.code, FailureCode::Disconnected | FailureCode::Unreachable | FailureCode::NotServing)
 }

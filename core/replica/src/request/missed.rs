@@ -126,7 +126,7 @@ impl HintReports {
     }
 
     /// Returns whether a member that is up, and not in `but`, holds hints for `owner` in `partition`.
-    pub(crate) fn is_owed_here(&self, owner: NodeId, partition: Partition, but: &[NodeId]) -> bool {
+    pub fn is_owed_here(&self, owner: NodeId, partition: Partition, but: &[NodeId]) -> bool {
         let at = Arcs::of(partition);
         let owes = |kept: &KeptForOthers| kept.hints.get(&owner).is_some_and(|arcs| arcs.overlaps(at));
         self.0.iter().any(|(keeper, kept)| !but.contains(keeper) && owes(kept))
@@ -294,7 +294,7 @@ pub async fn ask_all(shared: &Arc<Shared>, topology: &Topology) -> Result<HintRe
 }
 
 /// Like [`ask_all`], for a result that is valid only in these partitions.
-pub(crate) async fn ask_about(
+pub async fn ask_about(
     shared: &Arc<Shared>,
     topology: &Topology,
     partitions: &[Partition],

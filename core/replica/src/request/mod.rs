@@ -89,7 +89,8 @@ pub use watch::Watch;
 #[deprecated(since = "0.1.4", note = "renamed to `ReadCall`")]
 pub type Asked<E, R> = ReadCall<E, R>;
 
-pub(crate) use loss::is_of_a_lost_node;
+#[doc(hidden)]
+pub use loss::is_of_a_lost_node;
 
 use ask::ask;
 

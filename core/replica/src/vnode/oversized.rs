@@ -98,7 +98,7 @@ impl OversizedRows {
 impl VnodeMaster {
     /// Returns whether a row that a scan has read is [sendable](OversizedRows::is_sendable) as an item of `bytes`. If it is
     /// oversized, its lane gets to record it, which it may not have done since the node started.
-    pub(crate) fn check_size(&self, service: usize, partition: Partition, at: &RowKey, bytes: usize) -> bool {
+    pub fn check_size(&self, service: usize, partition: Partition, at: &RowKey, bytes: usize) -> bool {
         let oversized = self.oversized();
         if oversized.is_oversized(bytes) && !oversized.rows.lock().contains_key(at) {
             let read =

@@ -239,7 +239,7 @@ fn is_in_transfer(large: &FxHashMap<Cell, LargeLeaf>, cell: Cell) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Sim;
+    use rondel_sim::Sim;
 
     const CELL: CellRange = CellRange { first: 7, last: 7 };
 

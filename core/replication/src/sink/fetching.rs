@@ -3,18 +3,16 @@
 use super::{BROUGHT_WITHIN, Brought, LinkSink};
 use crate::{
     anti_entropy::compare::digest_of,
+    client::{DEADLINE_OF_PROBE, DEADLINE_OF_ROWS, unexpected_reply},
+    differences::Sums,
     dispatch::Shared,
     handoff::turn,
-    replication::{
-        client::{DEADLINE_OF_PROBE, DEADLINE_OF_ROWS, unexpected_reply},
-        differences::Sums,
-        message::{
-            CellRange, LinkAgreed, LinkAnswer, LinkConfirm, LinkEndpoint, LinkFetch, LinkFetched,
-            LinkQuestion, LinkRow, LinkRows, RowDigest,
-        },
-        source::{BYTES_MAX, LargeRows, ROWS_MAX, layout_of},
+    message::{
+        CellRange, LinkAgreed, LinkAnswer, LinkConfirm, LinkEndpoint, LinkFetch, LinkFetched, LinkQuestion,
+        LinkRow, LinkRows, RowDigest,
     },
     reply::{Failure, FailureCode},
+    source::{BYTES_MAX, LargeRows, ROWS_MAX, layout_of},
     store::{RangeQuery, cell_of, range_of_cell},
     topology::Topology,
     vnode::service::items_table,

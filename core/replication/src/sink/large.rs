@@ -2,12 +2,10 @@
 
 use super::{Brought, LinkSink, fetching::RowRange};
 use crate::{
-    replication::{
-        differences::Sums,
-        message::{CellRange, LinkEndpoint},
-        source::LargeRows,
-    },
+    differences::Sums,
+    message::{CellRange, LinkEndpoint},
     reply::{Failure, FailureCode},
+    source::LargeRows,
 };
 use futures_util::{StreamExt as _, stream};
 use rondel_transport::window::Window;

@@ -2,11 +2,13 @@
 
 use super::{LinkSink, paused};
 use crate::{
+    Carries,
     dispatch::{Outgoing, Shared},
-    replication::{Carries, message::LinkRow, scope::Travels},
+    message::LinkRow,
     reply::{Failure, ReplyTo},
     request::is_of_a_lost_node,
     ring::Occupant,
+    scope::Travels,
     topology::Topology,
     vnode::master::{absorb_body, core_message},
 };
@@ -28,13 +30,13 @@ pub const BROUGHT_WITHIN: Duration = Duration::from_secs(130);
 
 /// The result of fetching some leaves.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::replication) struct Brought {
+pub(crate) struct Brought {
     /// Number of rows that were new here.
-    pub(in crate::replication) rows: usize,
+    pub(crate) rows: usize,
     /// No row was skipped.
-    pub(in crate::replication) is_whole: bool,
+    pub(crate) is_whole: bool,
     /// A row has changed while it was on its way, and was skipped.
-    pub(in crate::replication) is_outdated: bool,
+    pub(crate) is_outdated: bool,
 }
 
 impl Default for Brought {
@@ -46,7 +48,7 @@ impl Default for Brought {
 impl LinkSink {
     /// Merges rows into this cluster's owners, and skips those that remain at `until`. A row whose merged digest was
     /// already `held` does not count as new.
-    pub(in crate::replication) async fn bring_all(
+    pub(crate) async fn bring_all(
         &self,
         topology: &Topology,
         service: usize,

@@ -2,15 +2,13 @@
 
 use super::{LinkSink, fetching::LATE_AFTER};
 use crate::{
+    client::{DEADLINE_OF_PROBE, unexpected_reply},
+    differences::{Differing, Sums},
     dispatch::Shared,
-    replication::{
-        client::{DEADLINE_OF_PROBE, unexpected_reply},
-        differences::{Differing, Sums},
-        message::{CellRange, LinkAnswer, LinkAskMissed, LinkEndpoint, LinkMap, LinkQuestion, hash_of},
-        source::{first_up, layout_of, sums},
-    },
+    message::{CellRange, LinkAnswer, LinkAskMissed, LinkEndpoint, LinkMap, LinkQuestion, hash_of},
     reply::{Failure, FailureCode},
     ring::{Arcs, Bits},
+    source::{first_up, layout_of, sums},
     store::range_of_cell,
     topology::Topology,
 };

@@ -6,19 +6,35 @@
 //! its remote counterpart ([`source`]) for partition hashes, then for leaf hashes, then for rows. New writes are also
 //! replicated in real time ([`live`]).
 //!
+//! Applications depend on `rondel-core`. Hidden items serve only that crate, and may change in any release.
+//!
 //! No progress is persisted: a missed write shows up as a difference in a later round. Tombstones and expired items are
 //! collected in all clusters together (`gc::agreeing` in `rondel-core`).
 
+#[doc(hidden)]
 pub mod client;
 mod differences;
+#[doc(hidden)]
 pub mod live;
+#[doc(hidden)]
 pub mod message;
+#[doc(hidden)]
 pub mod record;
+#[doc(hidden)]
 pub mod scope;
+#[doc(hidden)]
 pub mod sink;
+#[doc(hidden)]
 pub mod source;
 
 pub use scope::Travels;
+
+use rondel_env as env;
+use rondel_membership::{consensus, membership, topology};
+use rondel_replica::{anti_entropy, dispatch, handoff, request, table_pages, vnode};
+use rondel_ring::ring;
+use rondel_store as store;
+use rondel_transport::{reply, transport};
 
 use crate::{consensus::PropertySet, vnode::BoxError};
 use futures_util::future::BoxFuture;
@@ -165,6 +181,7 @@ impl LinkPolicySlot {
         self.0.set(Arc::downgrade(carries)).is_ok()
     }
 
+    #[doc(hidden)]
     pub fn get(&self) -> Option<Arc<dyn Carries>> {
         self.0.get()?.upgrade()
     }
