@@ -529,12 +529,23 @@ impl Store for LogStore {
 
     fn run_stats(&self) -> RunStats {
         let folder = &self.log.run_folder;
+        let write_lacking_bytes = self.log.serving.space.lacking_bytes();
+        let mut stats = *self.log.run_stats();
+
+        // A full merge also waits for the log and the flush, which don't know how much room they lack.
+        let log_waits = self.log.waits.load(Relaxed) && self.log.lacks_room.load(Relaxed);
+        let is_unexplained = (log_waits || stats.is_blocked) && stats.merge_lacking_bytes == 0;
+        if is_unexplained && self.log.full_merges.stats().is_running {
+            stats.is_blocked = true;
+            stats.merge_lacking_bytes = write_lacking_bytes;
+        }
+
         RunStats {
             index_cache_bytes: folder.cache_capacity(),
             index_reads: folder.index_reads.load(Relaxed),
             skipped_entries: self.log.serving.view.skipped_entries(),
-            write_lacking_bytes: self.log.serving.space.lacking_bytes(),
-            ..*self.log.run_stats()
+            write_lacking_bytes,
+            ..stats
         }
     }
 
@@ -543,7 +554,7 @@ impl Store for LogStore {
     }
 
     fn full_merge_stats(&self) -> Option<FullMergeStats> {
-        let lacking_bytes = self.log.run_stats().merge_lacking_bytes;
+        let lacking_bytes = self.run_stats().merge_lacking_bytes;
         Some(FullMergeStats { lacking_bytes, ..self.log.full_merges.stats() })
     }
 
