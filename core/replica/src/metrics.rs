@@ -15,8 +15,8 @@ mod workers;
 use crate::store::{RunMetrics, StoreMeters, ValueLogMetrics};
 use feeds::FeedMetrics;
 use metrics::{
-    Counter, Gauge, Histogram, Recorder, Unit, counter, describe_counter, describe_gauge, describe_histogram,
-    gauge, histogram,
+    Counter, Gauge, Histogram, Recorder, Unit, counter, describe_counter, describe_histogram, gauge,
+    histogram,
 };
 use rondel_spool::MemoryMetrics;
 use rondel_transport::meters::RelayMetrics;
@@ -188,13 +188,16 @@ impl Metrics {
             describe();
             Self {
                 lane: LaneMetrics {
-                    batch_jobs: histogram!("rondel_core_lane_batch_jobs"),
-                    refused_jobs: counter!("rondel_core_lane_refused_jobs_total"),
-                    hot_key_refusals: counter!("rondel_core_hot_key_refusals_total"),
-                    replica_operations: counter!("rondel_core_replica_operations_total"),
-                    unreadable_rows: counter!("rondel_core_unreadable_rows_total"),
-                    foreign_dots: counter!("rondel_core_foreign_dots_total"),
-                    hints_written: counter!("rondel_core_hints_written_total"),
+                    batch_jobs: histogram!(description: "jobs per lane batch", unit: Unit::Count, "rondel_core_lane_batch_jobs"),
+                    refused_jobs: counter!(description: "jobs refused because a lane's mailbox was full", unit: Unit::Count, "rondel_core_lane_refused_jobs_total"),
+                    hot_key_refusals: counter!(description: "client requests refused because their key held over a quarter of a lane's mailbox",
+                        unit: Unit::Count, "rondel_core_hot_key_refusals_total"),
+                    replica_operations: counter!(description: "reads and writes of this node's replicas, without repairs and handoff",
+                        unit: Unit::Count, "rondel_core_replica_operations_total"),
+                    unreadable_rows: counter!(description: "reads of corrupt or lost rows", unit: Unit::Count, "rondel_core_unreadable_rows_total"),
+                    foreign_dots: counter!(description: "items that contained dots of this node that it never issued; should always be 0",
+                        unit: Unit::Count, "rondel_core_foreign_dots_total"),
+                    hints_written: counter!(description: "hints stored for other nodes", unit: Unit::Count, "rondel_core_hints_written_total"),
                     vnode_losses: vnodes::VnodeMetrics::losses(),
                 },
                 services: services.iter().map(|service| of_service(service)).collect(),
@@ -212,82 +215,100 @@ impl Metrics {
                 vnodes: vnodes::VnodeMetrics::register(),
                 fast_reads: counter!("rondel_core_quorum_reads_total", "path" => "fast"),
                 full_reads: counter!("rondel_core_quorum_reads_total", "path" => "full"),
-                read_repairs: counter!("rondel_core_read_repairs_total"),
-                hedged_writes: counter!("rondel_core_hedged_writes_total"),
+                read_repairs: counter!(description: "items sent to stale owners by read repair", unit: Unit::Count, "rondel_core_read_repairs_total"),
+                hedged_writes: counter!(description: "writes sent to a fallback because an owner was slow or failed",
+                    unit: Unit::Count, "rondel_core_hedged_writes_total"),
                 batched_bulk_writes: counter!("rondel_core_bulk_writes_total", "path" => "batched"),
                 unbatched_bulk_writes: counter!("rondel_core_bulk_writes_total", "path" => "ordinary"),
-                write_batches: counter!("rondel_core_write_batches_total"),
+                write_batches: counter!(description: "messages that replicate a batch of bulk writes", unit: Unit::Count, "rondel_core_write_batches_total"),
                 deltas_applied: counter!("rondel_core_delta_writes_total", "outcome" => "applied"),
                 deltas_missed: counter!("rondel_core_delta_writes_total", "outcome" => "missed"),
-                hints_delivered: counter!("rondel_core_hints_delivered_total"),
-                strays_removed: counter!("rondel_core_strays_removed_total"),
-                refilled_rows: counter!("rondel_core_refilled_rows_total"),
-                refilled_bytes: counter!("rondel_core_refilled_bytes_total"),
-                moved_rows: counter!("rondel_core_moved_rows_total"),
-                moved_bytes: counter!("rondel_core_moved_bytes_total"),
-                compared_partitions: counter!("rondel_core_compared_partitions_total"),
-                exchanged_rows: counter!("rondel_core_exchanged_rows_total"),
-                exchanged_bytes: counter!("rondel_core_exchanged_bytes_total"),
+                hints_delivered: counter!(description: "hints delivered and removed", unit: Unit::Count, "rondel_core_hints_delivered_total"),
+                strays_removed: counter!(description: "stray replicas removed after all owners were found to hold them",
+                    unit: Unit::Count, "rondel_core_strays_removed_total"),
+                refilled_rows: counter!(description: "items fetched from other owners to rebuild a lost data file", unit: Unit::Count, "rondel_core_refilled_rows_total"),
+                refilled_bytes: counter!(description: "bytes fetched to rebuild a lost data file", unit: Unit::Bytes, "rondel_core_refilled_bytes_total"),
+                moved_rows: counter!(description: "items received by ownership handoff", unit: Unit::Count, "rondel_core_moved_rows_total"),
+                moved_bytes: counter!(description: "bytes received by ownership handoff", unit: Unit::Bytes, "rondel_core_moved_bytes_total"),
+                compared_partitions: counter!(description: "anti-entropy exchanges, each for one partition of one service",
+                    unit: Unit::Count, "rondel_core_compared_partitions_total"),
+                exchanged_rows: counter!(description: "items fetched by anti-entropy", unit: Unit::Count, "rondel_core_exchanged_rows_total"),
+                exchanged_bytes: counter!(description: "bytes fetched by anti-entropy", unit: Unit::Bytes, "rondel_core_exchanged_bytes_total"),
                 partition_queries_at_owners: counter!("rondel_core_partition_queries_total", "asked" => "owners"),
                 partition_queries_by_coverage: counter!("rondel_core_partition_queries_total", "asked" => "members"),
-                linked_rows: counter!("rondel_core_linked_rows_total"),
-                linked_bytes: counter!("rondel_core_linked_bytes_total"),
-                link_lag_seconds: gauge!("rondel_core_link_lag_seconds"),
-                link_kept_deletes: gauge!("rondel_core_link_kept_deletes"),
-                replica_moves: gauge!("rondel_core_replica_moves"),
-                state_forked: gauge!("rondel_core_state_forked"),
-                voter_unconfirmed: gauge!("rondel_core_voter_unconfirmed"),
-                settled_items: counter!("rondel_core_settled_items_total"),
-                settling_items: gauge!("rondel_core_settling_items"),
-                task_runs: counter!("rondel_core_task_runs_total"),
-                task_failures: counter!("rondel_core_task_failures_total"),
-                tasks_exhausted: counter!("rondel_core_tasks_exhausted_total"),
-                woken_keys: counter!("rondel_core_woken_keys_total"),
-                hints_kept: gauge!("rondel_core_hints_kept"),
-                watched_keys: gauge!("rondel_core_watched_keys"),
-                mailbox_jobs: gauge!("rondel_core_lane_mailbox_jobs"),
-                peers_up: gauge!("rondel_core_peers_up"),
-                peers_connected: gauge!("rondel_core_peers_connected"),
-                members: gauge!("rondel_core_members"),
-                epoch: gauge!("rondel_core_epoch"),
-                clock_behind_seconds: gauge!("rondel_core_clock_behind_seconds"),
+                linked_rows: counter!(description: "items fetched by cross-cluster replication", unit: Unit::Count, "rondel_core_linked_rows_total"),
+                linked_bytes: counter!(description: "bytes fetched by cross-cluster replication", unit: Unit::Bytes, "rondel_core_linked_bytes_total"),
+                link_lag_seconds: gauge!(description: "cross-cluster replication lag; 0 without links", unit: Unit::Seconds, "rondel_core_link_lag_seconds"),
+                link_kept_deletes: gauge!(description: "tombstones and expired items retained because a linked cluster is unreachable or holds an older replica",
+                    unit: Unit::Count, "rondel_core_link_kept_deletes"),
+                replica_moves: gauge!(description: "changes of a replication factor whose replicas are still moving", "rondel_core_replica_moves"),
+                state_forked: gauge!(description: "1 while this node knows of a fork of the cluster state", unit: Unit::Count, "rondel_core_state_forked"),
+                voter_unconfirmed: gauge!(description: "1 while this node does not vote because it has restarted or was rolled back, and is not yet confirmed",
+                    unit: Unit::Count, "rondel_core_voter_unconfirmed"),
+                settled_items: counter!(description: "tombstones and expired items collected, and items whose version vectors were pruned",
+                    unit: Unit::Count, "rondel_core_settled_items_total"),
+                settling_items: gauge!(description: "collectable items retained because a member is down or holds an older replica",
+                    unit: Unit::Count, "rondel_core_settling_items"),
+                task_runs: counter!(description: "attempts at durable tasks that this node has begun", unit: Unit::Count, "rondel_core_task_runs_total"),
+                task_failures: counter!(description: "attempts at tasks that ended in an error or a panic", unit: Unit::Count, "rondel_core_task_failures_total"),
+                tasks_exhausted: counter!(description: "tasks that have used all their attempts", unit: Unit::Count, "rondel_core_tasks_exhausted_total"),
+                woken_keys: counter!(description: "timer updates sent by this node", unit: Unit::Count, "rondel_core_woken_keys_total"),
+                hints_kept: gauge!(description: "hints on this node that await delivery", unit: Unit::Count, "rondel_core_hints_kept"),
+                watched_keys: gauge!(description: "keys watched by clients of this node", unit: Unit::Count, "rondel_core_watched_keys"),
+                mailbox_jobs: gauge!(description: "jobs that wait in the lanes' mailboxes", unit: Unit::Count, "rondel_core_lane_mailbox_jobs"),
+                peers_up: gauge!(description: "other members that this node believes to be up", unit: Unit::Count, "rondel_core_peers_up"),
+                peers_connected: gauge!(description: "other members with an open connection", unit: Unit::Count, "rondel_core_peers_connected"),
+                members: gauge!(description: "members in the cluster state", unit: Unit::Count, "rondel_core_members"),
+                epoch: gauge!(description: "committed consensus log entries known to this node", unit: Unit::Count, "rondel_core_epoch"),
+                clock_behind_seconds: gauge!(description: "clock skew: how far this node's wall clock is behind the median of its peers; should be within one second",
+                    unit: Unit::Seconds, "rondel_core_clock_behind_seconds"),
                 time: TimeMetrics::register(),
                 store: StoreMeters {
-                    group_batches: histogram!("rondel_core_store_group_batches"),
-                    group_bytes: histogram!("rondel_core_store_group_bytes"),
-                    sync_seconds: histogram!("rondel_core_store_sync_seconds"),
+                    group_batches: histogram!(description: "lane batches per write-ahead log sync", unit: Unit::Count, "rondel_core_store_group_batches"),
+                    group_bytes: histogram!(description: "bytes per write-ahead log sync", unit: Unit::Bytes, "rondel_core_store_group_bytes"),
+                    sync_seconds: histogram!(description: "duration of a write-ahead log sync", unit: Unit::Seconds, "rondel_core_store_sync_seconds"),
                 },
-                store_backlog_bytes: gauge!("rondel_core_store_backlog_bytes"),
-                store_frozen_bytes: gauge!("rondel_core_store_frozen_bytes"),
-                store_log_bytes: gauge!("rondel_core_store_log_bytes"),
-                store_kept_log_bytes: gauge!("rondel_core_store_kept_log_bytes"),
-                store_live_value_bytes: gauge!("rondel_core_store_live_value_bytes"),
-                store_collected_segments: counter!("rondel_core_store_collected_segments_total"),
-                store_opening_seconds: gauge!("rondel_core_store_opening_seconds"),
-                store_recovered_batches: gauge!("rondel_core_store_recovered_batches"),
-                store_cache_bytes: gauge!("rondel_core_store_cache_bytes"),
-                store_file_bytes: gauge!("rondel_core_store_file_bytes"),
-                store_commits: counter!("rondel_core_store_commits_total"),
-                store_batches: counter!("rondel_core_store_batches_total"),
-                store_applied_bytes: counter!("rondel_core_store_applied_bytes_total"),
-                store_written_bytes: counter!("rondel_core_store_written_bytes_total"),
-                store_table_written_bytes: counter!("rondel_core_store_table_written_bytes_total"),
-                store_hits: counter!("rondel_core_store_hits_total"),
-                store_cache_hits: counter!("rondel_core_store_cache_hits_total"),
-                store_misses: counter!("rondel_core_store_misses_total"),
-                store_filter_bytes: gauge!("rondel_core_store_filter_bytes"),
-                store_denied: counter!("rondel_core_store_denied_total"),
-                store_vain_reads: counter!("rondel_core_store_vain_reads_total"),
-                store_compactions: counter!("rondel_core_store_compactions_total"),
-                members_replaced: counter!("rondel_core_members_replaced_total"),
-                store_scrub_rounds: counter!("rondel_core_store_scrub_rounds_total"),
-                store_scrubbed_rows: counter!("rondel_core_store_scrubbed_rows_total"),
-                store_scrubbed_bytes: counter!("rondel_core_store_scrubbed_bytes_total"),
-                store_damaged_rows: gauge!("rondel_core_store_damaged_rows"),
-                store_gap_ratio: gauge!("rondel_core_store_gap_ratio"),
-                lost_ranges: gauge!("rondel_core_lost_ranges"),
-                store_compacted_bytes: counter!("rondel_core_store_compacted_bytes_total"),
-                store_failed: gauge!("rondel_core_store_failed"),
+                store_backlog_bytes: gauge!(description: "bytes of rows in memtables, not yet flushed to data files",
+                    unit: Unit::Bytes, "rondel_core_store_backlog_bytes"),
+                store_frozen_bytes: gauge!(description: "bytes of memtables being flushed to data files", unit: Unit::Bytes, "rondel_core_store_frozen_bytes"),
+                store_log_bytes: gauge!(description: "bytes of write-ahead log that crash recovery would replay", unit: Unit::Bytes, "rondel_core_store_log_bytes"),
+                store_kept_log_bytes: gauge!(description: "bytes of write-ahead log retained only for the values in them",
+                    unit: Unit::Bytes, "rondel_core_store_kept_log_bytes"),
+                store_live_value_bytes: gauge!(description: "bytes of live values in the write-ahead log", unit: Unit::Bytes, "rondel_core_store_live_value_bytes"),
+                store_collected_segments: counter!(description: "write-ahead log segments freed by garbage collection",
+                    unit: Unit::Count, "rondel_core_store_collected_segments_total"),
+                store_opening_seconds: gauge!(description: "how long it took to open the store at the last start",
+                    unit: Unit::Seconds, "rondel_core_store_opening_seconds"),
+                store_recovered_batches: gauge!(description: "batches replayed from the write-ahead log at the last start",
+                    unit: Unit::Count, "rondel_core_store_recovered_batches"),
+                store_cache_bytes: gauge!(description: "bytes of rows in the store's cache", unit: Unit::Bytes, "rondel_core_store_cache_bytes"),
+                store_file_bytes: gauge!(description: "size of the data files in bytes", unit: Unit::Bytes, "rondel_core_store_file_bytes"),
+                store_commits: counter!(description: "groups of batches made durable together", unit: Unit::Count, "rondel_core_store_commits_total"),
+                store_batches: counter!(description: "batches made durable", unit: Unit::Count, "rondel_core_store_batches_total"),
+                store_applied_bytes: counter!(description: "bytes of keys and values submitted to the store; the denominator of write amplification",
+                    unit: Unit::Bytes, "rondel_core_store_applied_bytes_total"),
+                store_written_bytes: counter!(description: "bytes written to the write-ahead log, including the zero-filling of new segments",
+                    unit: Unit::Bytes, "rondel_core_store_written_bytes_total"),
+                store_table_written_bytes: counter!(description: "bytes written to data files", unit: Unit::Bytes, "rondel_core_store_table_written_bytes_total"),
+                store_hits: counter!(description: "row lookups served from memory", unit: Unit::Count, "rondel_core_store_hits_total"),
+                store_cache_hits: counter!(description: "row lookups served from the cache", unit: Unit::Count, "rondel_core_store_cache_hits_total"),
+                store_misses: counter!(description: "row lookups that needed a disk read", unit: Unit::Count, "rondel_core_store_misses_total"),
+                store_filter_bytes: gauge!(description: "memory used by the Bloom filter", unit: Unit::Bytes, "rondel_core_store_filter_bytes"),
+                store_denied: counter!(description: "row lookups for which the Bloom filter ruled out the row", unit: Unit::Count, "rondel_core_store_denied_total"),
+                store_vain_reads: counter!(description: "disk reads that found no row: Bloom filter false positives, or the filter was not ready",
+                    unit: Unit::Count, "rondel_core_store_vain_reads_total"),
+                store_compactions: counter!(description: "data files compacted", unit: Unit::Count, "rondel_core_store_compactions_total"),
+                members_replaced: counter!(description: "members that this node has removed automatically", unit: Unit::Count, "rondel_core_members_replaced_total"),
+                store_scrub_rounds: counter!(description: "completed scrub passes", unit: Unit::Count, "rondel_core_store_scrub_rounds_total"),
+                store_scrubbed_rows: counter!(description: "rows verified by the scrubber", unit: Unit::Count, "rondel_core_store_scrubbed_rows_total"),
+                store_scrubbed_bytes: counter!(description: "bytes verified by the scrubber", unit: Unit::Bytes, "rondel_core_store_scrubbed_bytes_total"),
+                store_damaged_rows: gauge!(description: "corrupt rows found by the last scrub pass, or by the current one if that is more",
+                    unit: Unit::Count, "rondel_core_store_damaged_rows"),
+                store_gap_ratio: gauge!(description: "fraction of the ring whose rows were lost and are not yet rebuilt",
+                    unit: Unit::Count, "rondel_core_store_gap_ratio"),
+                lost_ranges: gauge!(description: "ranges of the ring with rows that no owner has any more", unit: Unit::Count, "rondel_core_lost_ranges"),
+                store_compacted_bytes: counter!(description: "disk space reclaimed by compaction", unit: Unit::Bytes, "rondel_core_store_compacted_bytes_total"),
+                store_failed: gauge!(description: "1 after the store has stopped because of an I/O error", unit: Unit::Count, "rondel_core_store_failed"),
             }
         })
     }
@@ -315,34 +336,19 @@ fn of_registers() -> RegisterMetrics {
         count,
         "requests for consistent keys, by outcome"
     );
-    describe_counter!("rondel_core_register_rounds_total", count, "proposals that this node has coordinated");
-    describe_counter!("rondel_core_register_preempted_total", count, "rounds lost to a higher ballot");
-    describe_counter!(
-        "rondel_core_register_refused_deltas_total",
-        count,
-        "proposals sent again whole, to a replica that was behind"
-    );
-    describe_gauge!(
-        "rondel_core_register_unavailable_partitions",
-        count,
-        "partitions whose consistent keys have no majority, because replicas are down or lost"
-    );
-    describe_gauge!(
-        "rondel_core_register_rebuilding_partitions",
-        count,
-        "partitions in which this node must rebuild its consistent keys before it votes"
-    );
     let requests =
         |outcome: &'static str| counter!("rondel_core_register_requests_total", "outcome" => outcome);
     RegisterMetrics {
         successes: requests("success"),
         failures: requests("failure"),
         unknowns: requests("unknown"),
-        rounds: counter!("rondel_core_register_rounds_total"),
-        preempted: counter!("rondel_core_register_preempted_total"),
-        refused_deltas: counter!("rondel_core_register_refused_deltas_total"),
-        unavailable_partitions: gauge!("rondel_core_register_unavailable_partitions"),
-        rebuilding_partitions: gauge!("rondel_core_register_rebuilding_partitions"),
+        rounds: counter!(description: "proposals that this node has coordinated", unit: Unit::Count, "rondel_core_register_rounds_total"),
+        preempted: counter!(description: "rounds lost to a higher ballot", unit: Unit::Count, "rondel_core_register_preempted_total"),
+        refused_deltas: counter!(description: "proposals sent again whole, to a replica that was behind", unit: Unit::Count, "rondel_core_register_refused_deltas_total"),
+        unavailable_partitions: gauge!(description: "partitions whose consistent keys have no majority, because replicas are down or lost",
+            unit: Unit::Count, "rondel_core_register_unavailable_partitions"),
+        rebuilding_partitions: gauge!(description: "partitions in which this node must rebuild its consistent keys before it votes",
+            unit: Unit::Count, "rondel_core_register_rebuilding_partitions"),
     }
 }
 
@@ -358,39 +364,11 @@ fn describe() {
         count,
         "requests for one key that started on this node, by service and by whether the node owns the key"
     );
-    describe_histogram!("rondel_core_lane_batch_jobs", count, "jobs per lane batch");
-    describe_counter!(
-        "rondel_core_lane_refused_jobs_total",
-        count,
-        "jobs refused because a lane's mailbox was full"
-    );
-    describe_counter!(
-        "rondel_core_hot_key_refusals_total",
-        count,
-        "client requests refused because their key held over a quarter of a lane's mailbox"
-    );
-    describe_counter!(
-        "rondel_core_replica_operations_total",
-        count,
-        "reads and writes of this node's replicas, without repairs and handoff"
-    );
-    describe_counter!("rondel_core_unreadable_rows_total", count, "reads of corrupt or lost rows");
-    describe_counter!(
-        "rondel_core_foreign_dots_total",
-        count,
-        "items that contained dots of this node that it never issued; should always be 0"
-    );
     describe_counter!("rondel_core_quorum_reads_total", count, "quorum reads coordinated, by path");
-    describe_counter!("rondel_core_read_repairs_total", count, "items sent to stale owners by read repair");
     describe_counter!(
         "rondel_core_delta_writes_total",
         count,
         "replica writes sent as deltas, by whether the replica applied them or needed the whole item"
-    );
-    describe_counter!(
-        "rondel_core_hedged_writes_total",
-        count,
-        "writes sent to a fallback because an owner was slow or failed"
     );
     describe_counter!(
         "rondel_core_bulk_writes_total",
@@ -398,230 +376,11 @@ fn describe() {
         "writes of bulk loads, by how they were replicated"
     );
     describe_counter!(
-        "rondel_core_write_batches_total",
-        count,
-        "messages that replicate a batch of bulk writes"
-    );
-    describe_counter!("rondel_core_hints_written_total", count, "hints stored for other nodes");
-    describe_counter!("rondel_core_hints_delivered_total", count, "hints delivered and removed");
-    describe_counter!(
-        "rondel_core_strays_removed_total",
-        count,
-        "stray replicas removed after all owners were found to hold them"
-    );
-    describe_counter!(
-        "rondel_core_refilled_rows_total",
-        count,
-        "items fetched from other owners to rebuild a lost data file"
-    );
-    describe_counter!(
-        "rondel_core_refilled_bytes_total",
-        Unit::Bytes,
-        "bytes fetched to rebuild a lost data file"
-    );
-    describe_counter!("rondel_core_moved_rows_total", count, "items received by ownership handoff");
-    describe_counter!("rondel_core_moved_bytes_total", Unit::Bytes, "bytes received by ownership handoff");
-    describe_counter!(
-        "rondel_core_compared_partitions_total",
-        Unit::Count,
-        "anti-entropy exchanges, each for one partition of one service"
-    );
-    describe_counter!("rondel_core_exchanged_rows_total", Unit::Count, "items fetched by anti-entropy");
-    describe_counter!("rondel_core_exchanged_bytes_total", Unit::Bytes, "bytes fetched by anti-entropy");
-    describe_counter!(
         "rondel_core_partition_queries_total",
         Unit::Count,
         "pages of index queries on one partition, by whether only its owners or all members were asked"
     );
-    describe_counter!(
-        "rondel_core_linked_rows_total",
-        Unit::Count,
-        "items fetched by cross-cluster replication"
-    );
-    describe_counter!(
-        "rondel_core_linked_bytes_total",
-        Unit::Bytes,
-        "bytes fetched by cross-cluster replication"
-    );
-    describe_gauge!(
-        "rondel_core_replica_moves",
-        "changes of a replication factor whose replicas are still moving"
-    );
-    describe_gauge!(
-        "rondel_core_link_lag_seconds",
-        Unit::Seconds,
-        "cross-cluster replication lag; 0 without links"
-    );
-    describe_gauge!(
-        "rondel_core_state_forked",
-        Unit::Count,
-        "1 while this node knows of a fork of the cluster state"
-    );
-    describe_gauge!(
-        "rondel_core_voter_unconfirmed",
-        Unit::Count,
-        "1 while this node does not vote because it has restarted or was rolled back, and is not yet confirmed"
-    );
-    describe_gauge!(
-        "rondel_core_link_kept_deletes",
-        Unit::Count,
-        "tombstones and expired items retained because a linked cluster is unreachable or holds an older replica"
-    );
-    describe_counter!(
-        "rondel_core_settled_items_total",
-        Unit::Count,
-        "tombstones and expired items collected, and items whose version vectors were pruned"
-    );
-    describe_gauge!(
-        "rondel_core_settling_items",
-        Unit::Count,
-        "collectable items retained because a member is down or holds an older replica"
-    );
-    describe_counter!(
-        "rondel_core_task_runs_total",
-        count,
-        "attempts at durable tasks that this node has begun"
-    );
-    describe_counter!(
-        "rondel_core_task_failures_total",
-        count,
-        "attempts at tasks that ended in an error or a panic"
-    );
-    describe_counter!("rondel_core_tasks_exhausted_total", count, "tasks that have used all their attempts");
-    describe_counter!("rondel_core_woken_keys_total", count, "timer updates sent by this node");
-    describe_gauge!("rondel_core_hints_kept", count, "hints on this node that await delivery");
-    describe_gauge!("rondel_core_watched_keys", count, "keys watched by clients of this node");
-    describe_gauge!("rondel_core_lane_mailbox_jobs", count, "jobs that wait in the lanes' mailboxes");
-    describe_gauge!("rondel_core_peers_up", count, "other members that this node believes to be up");
-    describe_gauge!("rondel_core_peers_connected", count, "other members with an open connection");
-    describe_gauge!("rondel_core_members", count, "members in the cluster state");
-    describe_gauge!("rondel_core_epoch", count, "committed consensus log entries known to this node");
-    describe_gauge!(
-        "rondel_core_clock_behind_seconds",
-        Unit::Seconds,
-        "clock skew: how far this node's wall clock is behind the median of its peers; should be within one second"
-    );
     describe_store();
-    describe_gauge!(
-        "rondel_core_store_failed",
-        count,
-        "1 after the store has stopped because of an I/O error"
-    );
 }
 
-fn describe_store() {
-    let count = Unit::Count;
-    describe_histogram!("rondel_core_store_group_batches", count, "lane batches per write-ahead log sync");
-    describe_histogram!("rondel_core_store_group_bytes", Unit::Bytes, "bytes per write-ahead log sync");
-    describe_histogram!(
-        "rondel_core_store_sync_seconds",
-        Unit::Seconds,
-        "duration of a write-ahead log sync"
-    );
-    describe_gauge!(
-        "rondel_core_store_backlog_bytes",
-        Unit::Bytes,
-        "bytes of rows in memtables, not yet flushed to data files"
-    );
-    describe_gauge!(
-        "rondel_core_store_frozen_bytes",
-        Unit::Bytes,
-        "bytes of memtables being flushed to data files"
-    );
-    describe_gauge!(
-        "rondel_core_store_log_bytes",
-        Unit::Bytes,
-        "bytes of write-ahead log that crash recovery would replay"
-    );
-    describe_gauge!(
-        "rondel_core_store_kept_log_bytes",
-        Unit::Bytes,
-        "bytes of write-ahead log retained only for the values in them"
-    );
-    describe_gauge!(
-        "rondel_core_store_live_value_bytes",
-        Unit::Bytes,
-        "bytes of live values in the write-ahead log"
-    );
-    describe_counter!(
-        "rondel_core_store_collected_segments_total",
-        count,
-        "write-ahead log segments freed by garbage collection"
-    );
-    describe_gauge!(
-        "rondel_core_store_opening_seconds",
-        Unit::Seconds,
-        "how long it took to open the store at the last start"
-    );
-    describe_gauge!(
-        "rondel_core_store_recovered_batches",
-        count,
-        "batches replayed from the write-ahead log at the last start"
-    );
-    describe_counter!(
-        "rondel_core_store_applied_bytes_total",
-        Unit::Bytes,
-        "bytes of keys and values submitted to the store; the denominator of write amplification"
-    );
-    describe_counter!(
-        "rondel_core_store_written_bytes_total",
-        Unit::Bytes,
-        "bytes written to the write-ahead log, including the zero-filling of new segments"
-    );
-    describe_counter!(
-        "rondel_core_store_table_written_bytes_total",
-        Unit::Bytes,
-        "bytes written to data files"
-    );
-    describe_gauge!("rondel_core_store_cache_bytes", Unit::Bytes, "bytes of rows in the store's cache");
-    describe_gauge!("rondel_core_store_file_bytes", Unit::Bytes, "size of the data files in bytes");
-    describe_counter!("rondel_core_store_commits_total", count, "groups of batches made durable together");
-    describe_counter!("rondel_core_store_batches_total", count, "batches made durable");
-    describe_counter!("rondel_core_store_hits_total", count, "row lookups served from memory");
-    describe_counter!("rondel_core_store_cache_hits_total", count, "row lookups served from the cache");
-    describe_counter!("rondel_core_store_misses_total", count, "row lookups that needed a disk read");
-    describe_gauge!("rondel_core_store_filter_bytes", Unit::Bytes, "memory used by the Bloom filter");
-    describe_counter!(
-        "rondel_core_store_denied_total",
-        count,
-        "row lookups for which the Bloom filter ruled out the row"
-    );
-    describe_counter!(
-        "rondel_core_store_vain_reads_total",
-        count,
-        "disk reads that found no row: Bloom filter false positives, or the filter was not ready"
-    );
-    describe_counter!("rondel_core_store_compactions_total", count, "data files compacted");
-    describe_counter!(
-        "rondel_core_store_compacted_bytes_total",
-        Unit::Bytes,
-        "disk space reclaimed by compaction"
-    );
-    describe_counter!(
-        "rondel_core_members_replaced_total",
-        count,
-        "members that this node has removed automatically"
-    );
-    describe_counter!("rondel_core_store_scrub_rounds_total", count, "completed scrub passes");
-    describe_counter!("rondel_core_store_scrubbed_rows_total", count, "rows verified by the scrubber");
-    describe_counter!(
-        "rondel_core_store_scrubbed_bytes_total",
-        Unit::Bytes,
-        "bytes verified by the scrubber"
-    );
-    describe_gauge!(
-        "rondel_core_store_damaged_rows",
-        count,
-        "corrupt rows found by the last scrub pass, or by the current one if that is more"
-    );
-    describe_gauge!(
-        "rondel_core_store_gap_ratio",
-        count,
-        "fraction of the ring whose rows were lost and are not yet rebuilt"
-    );
-    describe_gauge!(
-        "rondel_core_lost_ranges",
-        count,
-        "ranges of the ring with rows that no owner has any more"
-    );
-}
+fn describe_store() {}

@@ -1,7 +1,7 @@
 //! Metrics of a node's memory.
 
 use crate::{RowBudget, RowRole};
-use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
+use metrics::{Counter, Gauge, Unit, counter, describe_gauge, gauge};
 
 /// The metrics that publish a [`RowBudget`], and the store's memory beside it.
 #[derive(Clone)]
@@ -18,24 +18,14 @@ impl MemoryMetrics {
     #[must_use]
     pub fn register() -> Self {
         describe_gauge!("rondel_core_memory_bytes", Unit::Bytes, "memory in use, by part");
-        describe_counter!(
-            "rondel_core_memory_waits_total",
-            Unit::Count,
-            "waits for the memory of a large row"
-        );
-        describe_counter!(
-            "rondel_core_memory_refusals_total",
-            Unit::Count,
-            "requests that got no memory for a large row in time"
-        );
 
         let part = |part: &'static str| gauge!("rondel_core_memory_bytes", "part" => part);
         Self {
             roles: ["reads", "updates", "replicas"].map(part),
             caches: part("caches"),
             memtables: part("memtables"),
-            waits: counter!("rondel_core_memory_waits_total"),
-            refusals: counter!("rondel_core_memory_refusals_total"),
+            waits: counter!(description: "waits for the memory of a large row", unit: Unit::Count, "rondel_core_memory_waits_total"),
+            refusals: counter!(description: "requests that got no memory for a large row in time", unit: Unit::Count, "rondel_core_memory_refusals_total"),
         }
     }
 

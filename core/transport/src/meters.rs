@@ -1,7 +1,7 @@
 //! Metrics of tunnels: those that this node uses, and those that it relays for other members.
 
 use crate::transport::Transport;
-use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
+use metrics::{Counter, Gauge, Unit, counter, gauge};
 
 #[derive(Clone)]
 pub struct RelayMetrics {
@@ -15,32 +15,11 @@ impl RelayMetrics {
     /// Registers the metrics with the thread's current recorder.
     #[must_use]
     pub fn register() -> Self {
-        describe_gauge!(
-            "rondel_core_relayed_links",
-            Unit::Count,
-            "connections of this node that go through a relay"
-        );
-        describe_gauge!(
-            "rondel_core_relay_tunnels",
-            Unit::Count,
-            "tunnels that this node relays for other members"
-        );
-        describe_counter!(
-            "rondel_core_relay_forwarded_bytes_total",
-            Unit::Bytes,
-            "bytes relayed for other members"
-        );
-        describe_counter!(
-            "rondel_core_relay_dropped_bytes_total",
-            Unit::Bytes,
-            "bytes dropped by the relay's rate limit"
-        );
-
         Self {
-            relayed_links: gauge!("rondel_core_relayed_links"),
-            open_tunnels: gauge!("rondel_core_relay_tunnels"),
-            forwarded_bytes: counter!("rondel_core_relay_forwarded_bytes_total"),
-            dropped_bytes: counter!("rondel_core_relay_dropped_bytes_total"),
+            relayed_links: gauge!(description: "connections of this node that go through a relay", unit: Unit::Count, "rondel_core_relayed_links"),
+            open_tunnels: gauge!(description: "tunnels that this node relays for other members", unit: Unit::Count, "rondel_core_relay_tunnels"),
+            forwarded_bytes: counter!(description: "bytes relayed for other members", unit: Unit::Bytes, "rondel_core_relay_forwarded_bytes_total"),
+            dropped_bytes: counter!(description: "bytes dropped by the relay's rate limit", unit: Unit::Bytes, "rondel_core_relay_dropped_bytes_total"),
         }
     }
 

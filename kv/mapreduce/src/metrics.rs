@@ -1,16 +1,9 @@
 //! The metrics of jobs, workers and hooks.
 
-use metrics::{Counter, Gauge, Recorder, counter, describe_counter, describe_gauge, gauge};
+use metrics::{Counter, Gauge, Recorder, counter, describe_counter, gauge};
 
 const JOBS: &str = "rondel_mapreduce_jobs_total";
-const JOBS_RUNNING: &str = "rondel_mapreduce_jobs_running";
-const JOBS_WAITING: &str = "rondel_mapreduce_jobs_waiting";
-const KEYS: &str = "rondel_mapreduce_keys_total";
-const SCANNED_KEYS: &str = "rondel_mapreduce_scanned_keys_total";
-const WORKERS_STARTED: &str = "rondel_script_workers_started_total";
-const WORKERS_LOST: &str = "rondel_script_workers_lost_total";
 const HOOK_CALLS: &str = "rondel_script_hook_calls_total";
-const HOOK_BACKLOG: &str = "rondel_script_hook_backlog_writes";
 
 #[derive(Clone)]
 pub(crate) struct Metrics {
@@ -44,36 +37,23 @@ impl Metrics {
     pub(crate) fn new(recorder: &dyn Recorder) -> Self {
         metrics::with_local_recorder(recorder, || {
             describe_counter!(JOBS, "MapReduce jobs that this node has coordinated, by outcome");
-            describe_gauge!(JOBS_RUNNING, "MapReduce jobs that this node is coordinating");
-            describe_gauge!(JOBS_WAITING, "MapReduce jobs that wait for others to end");
-            describe_counter!(KEYS, "Input keys of the jobs that this node has coordinated");
-            describe_counter!(
-                SCANNED_KEYS,
-                "Input keys that were read in storage order instead of looked up"
-            );
-            describe_counter!(WORKERS_STARTED, "Worker processes that were started for scripts");
-            describe_counter!(
-                WORKERS_LOST,
-                "Worker processes that crashed or were killed for not responding"
-            );
             describe_counter!(HOOK_CALLS, "Calls of commit hooks that are scripts, by outcome");
-            describe_gauge!(HOOK_BACKLOG, "Writes whose post-commit scripts have not ended");
             Self {
                 jobs_ok: counter!(JOBS, "outcome" => "ok"),
                 jobs_failed: counter!(JOBS, "outcome" => "failed"),
                 jobs_timed_out: counter!(JOBS, "outcome" => "timeout"),
                 jobs_cancelled: counter!(JOBS, "outcome" => "cancelled"),
                 jobs_refused: counter!(JOBS, "outcome" => "refused"),
-                jobs_running: gauge!(JOBS_RUNNING),
-                jobs_waiting: gauge!(JOBS_WAITING),
-                keys: counter!(KEYS),
-                scanned_keys: counter!(SCANNED_KEYS),
-                workers_started: counter!(WORKERS_STARTED),
-                workers_lost: counter!(WORKERS_LOST),
+                jobs_running: gauge!(description: "MapReduce jobs that this node is coordinating", "rondel_mapreduce_jobs_running"),
+                jobs_waiting: gauge!(description: "MapReduce jobs that wait for others to end", "rondel_mapreduce_jobs_waiting"),
+                keys: counter!(description: "Input keys of the jobs that this node has coordinated", "rondel_mapreduce_keys_total"),
+                scanned_keys: counter!(description: "Input keys that were read in storage order instead of looked up", "rondel_mapreduce_scanned_keys_total"),
+                workers_started: counter!(description: "Worker processes that were started for scripts", "rondel_script_workers_started_total"),
+                workers_lost: counter!(description: "Worker processes that crashed or were killed for not responding", "rondel_script_workers_lost_total"),
                 hooks_ok: counter!(HOOK_CALLS, "outcome" => "ok"),
                 hooks_rejected: counter!(HOOK_CALLS, "outcome" => "rejected"),
                 hooks_failed: counter!(HOOK_CALLS, "outcome" => "failed"),
-                hook_backlog: gauge!(HOOK_BACKLOG),
+                hook_backlog: gauge!(description: "Writes whose post-commit scripts have not ended", "rondel_script_hook_backlog_writes"),
             }
         })
     }

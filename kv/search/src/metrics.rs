@@ -2,14 +2,12 @@
 
 use crate::IndexStatus;
 use metrics::{
-    Counter, Histogram, Recorder, counter, describe_counter, describe_gauge, describe_histogram, gauge,
-    histogram, with_local_recorder,
+    Counter, Histogram, Recorder, counter, describe_counter, describe_gauge, gauge, histogram,
+    with_local_recorder,
 };
 use std::sync::Arc;
 
 const QUERIES: &str = "rondel_search_queries_total";
-const QUERY_SECONDS: &str = "rondel_search_query_seconds";
-const CORRUPT_SEGMENTS: &str = "rondel_search_corrupt_segments_total";
 const DOCUMENTS: &str = "rondel_search_documents";
 const INDEX_BYTES: &str = "rondel_search_index_bytes";
 const LAG_SECONDS: &str = "rondel_search_lag_seconds";
@@ -29,8 +27,6 @@ impl Metrics {
     pub(crate) fn new(recorder: Arc<dyn Recorder + Send + Sync>) -> Self {
         with_local_recorder(&*recorder.clone(), || {
             describe_counter!(QUERIES, "Searches that this node has coordinated, by outcome");
-            describe_histogram!(QUERY_SECONDS, "The duration of the searches that this node has coordinated");
-            describe_counter!(CORRUPT_SEGMENTS, "Corrupt index segments that were found and rebuilt");
             describe_gauge!(DOCUMENTS, "Documents of an index on this node");
             describe_gauge!(INDEX_BYTES, "The size of an index on this node");
             describe_gauge!(LAG_SECONDS, "The age of the oldest change that waits to be indexed");
@@ -40,8 +36,8 @@ impl Metrics {
                 queries_ok: counter!(QUERIES, "outcome" => "ok"),
                 queries_invalid: counter!(QUERIES, "outcome" => "invalid"),
                 queries_unavailable: counter!(QUERIES, "outcome" => "unavailable"),
-                query_seconds: histogram!(QUERY_SECONDS),
-                corrupt_segments: counter!(CORRUPT_SEGMENTS),
+                query_seconds: histogram!(description: "The duration of the searches that this node has coordinated", "rondel_search_query_seconds"),
+                corrupt_segments: counter!(description: "Corrupt index segments that were found and rebuilt", "rondel_search_corrupt_segments_total"),
             }
         })
     }

@@ -2,10 +2,7 @@
 
 use crate::admission::{Api, ClientMetrics, RequestKind};
 use axum::http::{Method, StatusCode};
-use metrics::{
-    Counter, Gauge, Histogram, Recorder, Unit, counter, describe_counter, describe_gauge, describe_histogram,
-    gauge, histogram,
-};
+use metrics::{Counter, Gauge, Histogram, Recorder, Unit, counter, describe_histogram, gauge, histogram};
 use rondel_proto::riak::http::Resource;
 use std::time::Duration;
 
@@ -60,17 +57,6 @@ impl HttpMetrics {
     /// Registers the metrics with `recorder`.
     pub fn new(recorder: &dyn Recorder) -> Self {
         metrics::with_local_recorder(recorder, || {
-            describe_gauge!("rondel_cli_http_connections", Unit::Count, "Open HTTP connections of clients");
-            describe_counter!(
-                "rondel_cli_http_connections_refused_total",
-                Unit::Count,
-                "Connections closed at once because there were too many"
-            );
-            describe_counter!(
-                "rondel_cli_http_connections_broken_total",
-                Unit::Count,
-                "Connections closed because the client broke the protocol or was too slow"
-            );
             describe_histogram!(
                 REQUESTS,
                 Unit::Seconds,
@@ -81,9 +67,11 @@ impl HttpMetrics {
                     .map(|outcome| histogram!(REQUESTS, "operation" => operation, "outcome" => outcome))
             };
             Self {
-                connections: gauge!("rondel_cli_http_connections"),
-                connections_refused: counter!("rondel_cli_http_connections_refused_total"),
-                connections_broken: counter!("rondel_cli_http_connections_broken_total"),
+                connections: gauge!(description: "Open HTTP connections of clients", unit: Unit::Count, "rondel_cli_http_connections"),
+                connections_refused: counter!(description: "Connections closed at once because there were too many",
+                    unit: Unit::Count, "rondel_cli_http_connections_refused_total"),
+                connections_broken: counter!(description: "Connections closed because the client broke the protocol or was too slow",
+                    unit: Unit::Count, "rondel_cli_http_connections_broken_total"),
                 clients: ClientMetrics::new(recorder, Api::Http),
                 requests: ["get", "put", "delete", "list", "other"].map(outcomes),
             }

@@ -1,10 +1,7 @@
 //! Metrics of the Protocol Buffers listener.
 
 use crate::admission::{Api, ClientMetrics, RequestKind};
-use metrics::{
-    Counter, Gauge, Histogram, Recorder, Unit, counter, describe_counter, describe_gauge, describe_histogram,
-    gauge, histogram,
-};
+use metrics::{Counter, Gauge, Histogram, Recorder, Unit, counter, describe_histogram, gauge, histogram};
 use rondel_proto::riak::Code;
 use std::time::Duration;
 
@@ -34,26 +31,17 @@ impl PbMetrics {
     /// Registers the metrics with `recorder`.
     pub fn new(recorder: &dyn Recorder) -> Self {
         metrics::with_local_recorder(recorder, || {
-            describe_gauge!("rondel_cli_pb_connections", Unit::Count, "Open Protocol Buffers connections");
-            describe_counter!(
-                "rondel_cli_pb_connections_refused_total",
-                Unit::Count,
-                "Connections closed at once because there were too many"
-            );
-            describe_counter!(
-                "rondel_cli_pb_connections_broken_total",
-                Unit::Count,
-                "Connections closed because the client broke the protocol or was too slow"
-            );
             describe_histogram!(
                 REQUESTS,
                 Unit::Seconds,
                 "Time from the first bytes of a request to its whole answer"
             );
             Self {
-                connections: gauge!("rondel_cli_pb_connections"),
-                connections_refused: counter!("rondel_cli_pb_connections_refused_total"),
-                connections_broken: counter!("rondel_cli_pb_connections_broken_total"),
+                connections: gauge!(description: "Open Protocol Buffers connections", unit: Unit::Count, "rondel_cli_pb_connections"),
+                connections_refused: counter!(description: "Connections closed at once because there were too many",
+                    unit: Unit::Count, "rondel_cli_pb_connections_refused_total"),
+                connections_broken: counter!(description: "Connections closed because the client broke the protocol or was too slow",
+                    unit: Unit::Count, "rondel_cli_pb_connections_broken_total"),
                 clients: ClientMetrics::new(recorder, Api::Pb),
                 get: Outcomes::new("get"),
                 put: Outcomes::new("put"),

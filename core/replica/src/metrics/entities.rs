@@ -1,6 +1,6 @@
 //! Metrics of entities.
 
-use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
+use metrics::{Counter, Gauge, Unit, counter, describe_counter, gauge};
 
 #[derive(Clone)]
 pub struct EntityMetrics {
@@ -23,44 +23,20 @@ impl EntityMetrics {
             Unit::Count,
             "methods of entities that this node has run, by outcome"
         );
-        describe_counter!(
-            "rondel_core_entity_commits_total",
-            Unit::Count,
-            "register writes of this node's entities"
-        );
-        describe_counter!(
-            "rondel_core_entity_refusals_total",
-            Unit::Count,
-            "requests to entities that this node has refused as overloaded"
-        );
-        describe_counter!(
-            "rondel_core_entity_evictions_total",
-            Unit::Count,
-            "instances that this node has dropped for lack of memory"
-        );
-        describe_counter!(
-            "rondel_core_entity_leases_lost_total",
-            Unit::Count,
-            "shards whose instances this node has dropped because it could not renew their lease"
-        );
-        describe_gauge!("rondel_core_entity_instances", Unit::Count, "entities that are live on this node");
-        describe_gauge!(
-            "rondel_core_entity_memory_bytes",
-            Unit::Bytes,
-            "estimated memory of this node's instances, without their live state"
-        );
 
         let turns = |outcome: &'static str| counter!("rondel_core_entity_turns_total", "outcome" => outcome);
         Self {
             turns_ok: turns("ok"),
             turns_rejected: turns("rejected"),
             turns_failed: turns("failed"),
-            commits: counter!("rondel_core_entity_commits_total"),
-            refusals: counter!("rondel_core_entity_refusals_total"),
-            evictions: counter!("rondel_core_entity_evictions_total"),
-            leases_lost: counter!("rondel_core_entity_leases_lost_total"),
-            instances: gauge!("rondel_core_entity_instances"),
-            memory_bytes: gauge!("rondel_core_entity_memory_bytes"),
+            commits: counter!(description: "register writes of this node's entities", unit: Unit::Count, "rondel_core_entity_commits_total"),
+            refusals: counter!(description: "requests to entities that this node has refused as overloaded", unit: Unit::Count, "rondel_core_entity_refusals_total"),
+            evictions: counter!(description: "instances that this node has dropped for lack of memory", unit: Unit::Count, "rondel_core_entity_evictions_total"),
+            leases_lost: counter!(description: "shards whose instances this node has dropped because it could not renew their lease",
+                unit: Unit::Count, "rondel_core_entity_leases_lost_total"),
+            instances: gauge!(description: "entities that are live on this node", unit: Unit::Count, "rondel_core_entity_instances"),
+            memory_bytes: gauge!(description: "estimated memory of this node's instances, without their live state",
+                unit: Unit::Bytes, "rondel_core_entity_memory_bytes"),
         }
     }
 }

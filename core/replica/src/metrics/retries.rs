@@ -16,16 +16,6 @@ impl RetryMetrics {
     /// Registers the metrics with the thread's current recorder.
     pub(super) fn register() -> Self {
         describe_counter!(
-            "rondel_core_stalls_total",
-            Unit::Count,
-            "times that this node's process has stood still for half a second or more"
-        );
-        describe_counter!(
-            "rondel_core_repeated_forwards_total",
-            Unit::Count,
-            "writes sent to a further coordinator because the outcome at the previous one was unknown"
-        );
-        describe_counter!(
             "rondel_core_abandoned_writes_total",
             Unit::Count,
             "writes that this node has not started because their sender may have given up, by cause"
@@ -34,8 +24,9 @@ impl RetryMetrics {
         let abandoned =
             |cause: &'static str| counter!("rondel_core_abandoned_writes_total", "cause" => cause);
         Self {
-            stalls: counter!("rondel_core_stalls_total"),
-            repeated_forwards: counter!("rondel_core_repeated_forwards_total"),
+            stalls: counter!(description: "times that this node's process has stood still for half a second or more", unit: Unit::Count, "rondel_core_stalls_total"),
+            repeated_forwards: counter!(description: "writes sent to a further coordinator because the outcome at the previous one was unknown",
+                unit: Unit::Count, "rondel_core_repeated_forwards_total"),
             after_stall: abandoned("stall"),
             after_disconnect: abandoned("disconnect"),
             behind_fence: abandoned("fence"),

@@ -1,9 +1,6 @@
 //! Metrics of transactions.
 
-use metrics::{
-    Counter, Gauge, Histogram, Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge,
-    histogram,
-};
+use metrics::{Counter, Gauge, Histogram, Unit, counter, describe_counter, gauge, histogram};
 
 #[derive(Clone)]
 pub struct TransactionMetrics {
@@ -28,31 +25,6 @@ impl TransactionMetrics {
             Unit::Count,
             "transactions that this node has coordinated, by outcome"
         );
-        describe_counter!(
-            "rondel_core_transaction_retries_total",
-            Unit::Count,
-            "attempts at transactions that followed a conflict or a timeout"
-        );
-        describe_counter!(
-            "rondel_core_transaction_wounds_total",
-            Unit::Count,
-            "attempts that this node has aborted for an older transaction or a snapshot"
-        );
-        describe_histogram!(
-            "rondel_core_transaction_duration_seconds",
-            Unit::Seconds,
-            "duration of transactions, including their retries"
-        );
-        describe_gauge!(
-            "rondel_core_transaction_intents",
-            Unit::Count,
-            "keys on this node that transactions have locked"
-        );
-        describe_gauge!(
-            "rondel_core_transaction_oldest_intent_seconds",
-            Unit::Seconds,
-            "how long this node has seen its oldest lock"
-        );
 
         let outcome =
             |outcome: &'static str| counter!("rondel_core_transactions_total", "outcome" => outcome);
@@ -63,11 +35,14 @@ impl TransactionMetrics {
             conflict: outcome("conflict"),
             failed: outcome("failed"),
             unknown: outcome("unknown"),
-            retries: counter!("rondel_core_transaction_retries_total"),
-            wounds: counter!("rondel_core_transaction_wounds_total"),
-            duration_seconds: histogram!("rondel_core_transaction_duration_seconds"),
-            intents: gauge!("rondel_core_transaction_intents"),
-            oldest_intent_seconds: gauge!("rondel_core_transaction_oldest_intent_seconds"),
+            retries: counter!(description: "attempts at transactions that followed a conflict or a timeout", unit: Unit::Count, "rondel_core_transaction_retries_total"),
+            wounds: counter!(description: "attempts that this node has aborted for an older transaction or a snapshot",
+                unit: Unit::Count, "rondel_core_transaction_wounds_total"),
+            duration_seconds: histogram!(description: "duration of transactions, including their retries",
+                unit: Unit::Seconds, "rondel_core_transaction_duration_seconds"),
+            intents: gauge!(description: "keys on this node that transactions have locked", unit: Unit::Count, "rondel_core_transaction_intents"),
+            oldest_intent_seconds: gauge!(description: "how long this node has seen its oldest lock",
+                unit: Unit::Seconds, "rondel_core_transaction_oldest_intent_seconds"),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Metrics of the vnodes that own their state.
 
-use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
+use metrics::{Counter, Gauge, Unit, counter, describe_counter, gauge};
 
 #[derive(Clone)]
 pub struct VnodeMetrics {
@@ -11,19 +11,10 @@ pub struct VnodeMetrics {
 impl VnodeMetrics {
     /// Registers the metrics with the thread's current recorder.
     pub(super) fn register() -> Self {
-        describe_gauge!(
-            "rondel_core_vnodes_serving",
-            Unit::Count,
-            "vnodes with their own state that serve on this node"
-        );
-        describe_gauge!(
-            "rondel_core_vnodes_unavailable",
-            Unit::Count,
-            "vnodes with their own state that have failed, or that are copying the other replicas"
-        );
         Self {
-            serving: gauge!("rondel_core_vnodes_serving"),
-            unavailable: gauge!("rondel_core_vnodes_unavailable"),
+            serving: gauge!(description: "vnodes with their own state that serve on this node", unit: Unit::Count, "rondel_core_vnodes_serving"),
+            unavailable: gauge!(description: "vnodes with their own state that have failed, or that are copying the other replicas",
+                unit: Unit::Count, "rondel_core_vnodes_unavailable"),
         }
     }
 

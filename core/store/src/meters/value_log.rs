@@ -1,7 +1,7 @@
 //! Metrics of the store's value pointer cache and log compression.
 
 use super::ValueLogStats;
-use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
+use metrics::{Counter, Gauge, Unit, counter, gauge};
 
 /// The metrics that publish [`ValueLogStats`].
 #[derive(Clone)]
@@ -16,31 +16,12 @@ impl ValueLogMetrics {
     /// Registers the metrics with the thread's current recorder.
     #[must_use]
     pub fn register() -> Self {
-        describe_gauge!(
-            "rondel_core_store_pointer_cache_bytes",
-            Unit::Bytes,
-            "memory of the value pointer cache"
-        );
-        describe_counter!(
-            "rondel_core_store_pointer_cache_hits_total",
-            Unit::Count,
-            "rows read through a cached value pointer"
-        );
-        describe_counter!(
-            "rondel_core_store_pointer_cache_misses_total",
-            Unit::Count,
-            "value pointers looked up in a data file"
-        );
-        describe_counter!(
-            "rondel_core_store_log_compression_saved_bytes_total",
-            Unit::Bytes,
-            "bytes that compression saved in the write-ahead log"
-        );
         Self {
-            pointer_cache_bytes: gauge!("rondel_core_store_pointer_cache_bytes"),
-            pointer_cache_hits: counter!("rondel_core_store_pointer_cache_hits_total"),
-            pointer_cache_misses: counter!("rondel_core_store_pointer_cache_misses_total"),
-            compression_saved_bytes: counter!("rondel_core_store_log_compression_saved_bytes_total"),
+            pointer_cache_bytes: gauge!(description: "memory of the value pointer cache", unit: Unit::Bytes, "rondel_core_store_pointer_cache_bytes"),
+            pointer_cache_hits: counter!(description: "rows read through a cached value pointer", unit: Unit::Count, "rondel_core_store_pointer_cache_hits_total"),
+            pointer_cache_misses: counter!(description: "value pointers looked up in a data file", unit: Unit::Count, "rondel_core_store_pointer_cache_misses_total"),
+            compression_saved_bytes: counter!(description: "bytes that compression saved in the write-ahead log",
+                unit: Unit::Bytes, "rondel_core_store_log_compression_saved_bytes_total"),
         }
     }
 
