@@ -460,6 +460,7 @@ impl Node {
         let known = self.shared.topology();
         if known.is_some_and(|known| !known.members.values().all(|member| is_there(member.occupant))) {
             self.shared.handoff.missed_writes.note_lost_hint_holder();
+            self.shared.anti_entropy.comparisons.ask(None);
         }
         let topology = topology_of(state, root, me);
         if let Some(why) = topology.as_ref().and_then(|topology| self.conflicting_vnodes(topology)) {

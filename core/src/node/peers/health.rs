@@ -391,6 +391,7 @@ impl Machines {
         let lacked = std::mem::replace(&mut peer.lacking, facts.lacking_ppm > 0);
         if peer.lacking && !lacked {
             shared.handoff.missed_writes.note_lost_hint_holder();
+            shared.anti_entropy.comparisons.ask(None);
         }
         peer.hints = facts.hints.iter().copied().collect();
         peer.hear(now);
