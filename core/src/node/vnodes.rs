@@ -6,6 +6,7 @@
 use super::{ChangeError, Cluster, Node, Operator};
 use crate::{
     consensus::PropertySet,
+    request::N_DEFAULT,
     topology::{STATEFUL_SERVICES, Topology},
     vnode::{
         ErasedService, StateOrigin, Storage,
@@ -28,7 +29,7 @@ pub struct VnodeStatus {
     pub service: &'static str,
     /// Where the vnodes keep their state.
     pub storage: Storage,
-    /// The number of replicas.
+    /// The number of replicas that the cluster keeps.
     pub n: u8,
     /// Whether the service has started. It waits until all members are up and have it.
     pub is_listed: bool,
@@ -89,7 +90,7 @@ impl Node {
             let mut status = VnodeStatus {
                 service: name,
                 storage: service.kind.storage,
-                n: service.kind.n,
+                n: service.kind.n.min(topology.as_ref().map_or(u8::MAX, |topology| topology.replicas())),
                 is_listed: topology.as_ref().is_some_and(|topology| topology.lists_stateful(name)),
                 serving: 0,
                 moving: 0,
@@ -125,27 +126,49 @@ impl Node {
         })
     }
 
-    /// Lists this node's services, each once all members are up and have it.
+    /// Lists this node's services, and gives the cluster the slots for their replicas, each once all members are up and have it.
     pub(super) async fn list_vnodes(self: Arc<Self>) {
         let shared = &self.shared;
         let properties = Cluster(self.clone()).properties_of(STATEFUL_SERVICES);
         loop {
             let Some(topology) = shared.topology() else { return };
-            let services = shared.master.services.iter().filter(|of| !topology.lists_stateful(of.name));
-            let unlisted = Vec::from_iter(services.filter_map(|of| Some((of, listing(of)?))));
-            if unlisted.is_empty() {
-                return;
+            // A cluster that was founded with fewer replicas than the default keeps them.
+            let replicas = topology.replicas();
+            let wanted = |of: &ErasedService| {
+                of.stateful.as_ref().filter(|_| replicas >= N_DEFAULT).map_or(0, |kind| kind.n)
+            };
+
+            let is_pending = |of: &&ErasedService| !topology.lists_stateful(of.name) || wanted(of) > replicas;
+            let services = shared.master.services.iter().filter(is_pending);
+            let pending = Vec::from_iter(services.filter_map(|of| Some((of, listing(of)?))));
+            if pending.is_empty() {
+                return self.warn_of_missing_replicas(replicas);
             }
 
-            for (of, set) in unlisted {
+            for (of, set) in pending {
                 if self.do_all_members_have(of) {
-                    let keep_or_add = |held: Option<&PropertySet>| Ok(Some(held.unwrap_or(&set).clone()));
-                    let listing = properties.change(of.name, keep_or_add);
+                    let listing = async {
+                        properties.raise_replicas(wanted(of)).await?;
+                        properties.change(of.name, |held| Ok(Some(held.unwrap_or(&set).clone()))).await
+                    };
                     let _: Result<(), ChangeError> =
                         shared.env.worker(worker_names::VNODE_LISTING).run_pass(listing).await;
                 }
             }
             shared.env.sleep(LIST_EVERY).await;
+        }
+    }
+
+    fn warn_of_missing_replicas(&self, replicas: u8) {
+        let master = &self.shared.master;
+        for of in master.stateful.iter().filter(|of| of.kind.n > replicas) {
+            let service = master.services[of.index].name;
+            tracing::warn!(
+                service,
+                n = of.kind.n,
+                replicas,
+                "the cluster was founded with fewer replicas than a service asks for"
+            );
         }
     }
 

@@ -39,6 +39,13 @@ impl Builder {
         self.without_message(core_message::QUERY_DESCENDING)
     }
 
+    /// Offers peers no comparison of the vnodes added so far, as release 0.1.6.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_vnode_comparisons(self) -> Self {
+        self.without_message(core_message::STATE_SYNC)
+    }
+
     pub(crate) fn without_message(mut self, id: u16) -> Self {
         for service in &mut self.services {
             service.table.retain(|message| message.id != id);

@@ -3,13 +3,14 @@
 use super::{Link, Shape, Sim, TestCluster};
 use crate::{
     request::{RequestError, Service},
-    vnode::Handoff,
+    vnode::{BoxError, Handoff, stateful::check_callbacks},
 };
 use futures_util::future::join;
-use std::{cell::Cell, fmt::Debug, time::Duration};
+use std::{cell::Cell, fmt::Debug, fs, path::Path, time::Duration};
 
 const KEYS: u32 = 64;
 const LEAVE_MAX: Duration = Duration::from_secs(300);
+const SCAN_MAX: Duration = Duration::from_secs(30);
 const WRITE_PAUSE: Duration = Duration::from_millis(20);
 
 /// What the check does to the cluster.
@@ -28,8 +29,9 @@ enum Change {
 /// kills nodes. In between it pauses the writes, and compares all reads before and after a change.
 ///
 /// # Panics
-/// With the key, if a read changes because `export` or `import` has omitted something, or if a handler changes a key that it has
-/// not named with [`Ctx::touch`](crate::vnode::Ctx::touch). The seed reproduces the failure.
+/// With the key, if a read changes because `export` or `import` has omitted something, if `import` ignores a removal, if
+/// `flush` does not save it, or if a handler changes a key that it has not named with [`Ctx::touch`](crate::vnode::Ctx::touch). The
+/// seed reproduces the failure.
 pub fn check_handoff<V: Handoff, W, R: PartialEq + Debug>(
     seed: u64,
     config: V::Config,
@@ -67,6 +69,9 @@ pub fn check_handoff<V: Handoff, W, R: PartialEq + Debug>(
 
     sim.run_until(Box::pin(async {
         cluster.form().await;
+        write_all(true).await;
+        check_copies::<V>(&cluster).await.unwrap_or_else(|finding| panic!("seed {seed}: {finding}"));
+
         let rounds = [
             (Change::Join(3), Change::Leave(1)),
             (Change::Split(32), Change::Split(64)),
@@ -98,6 +103,26 @@ pub fn check_handoff<V: Handoff, W, R: PartialEq + Debug>(
             }
         }
     }));
+}
+
+/// Tries the callbacks on copies of the cluster's entries. In the cluster, moves rarely send a removal, and replicas make up for
+/// a `flush` that saves nothing.
+async fn check_copies<V: Handoff>(cluster: &TestCluster) -> Result<(), BoxError> {
+    let node = cluster.node(0).await;
+    let (shared, service) = (node.shared(), node.service::<V>().index);
+    let topology = shared.topology_for_requests()?;
+
+    for partition in node.partitions() {
+        let owner = shared.owners_to_scan(&topology, service, partition, 0)?[0];
+        let deadline = shared.env.now() + SCAN_MAX;
+        let page = shared.scan_slot(&topology, (service, partition, owner), Vec::new(), deadline).await?;
+
+        let directory = shared.env.disk().real_directory(Path::new("/copies"))?;
+        fs::create_dir_all(&directory)?;
+        check_callbacks(&shared.master.services[service], (partition, &directory), &page.entries)?;
+        fs::remove_dir_all(&directory)?;
+    }
+    Ok(())
 }
 
 /// Changes the cluster, and waits until it has settled.

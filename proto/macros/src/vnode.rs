@@ -7,7 +7,7 @@ use crate::{
 use proc_macro2::{Span, TokenStream};
 use quote::{format_ident, quote};
 use syn::{
-    Error, FnArg, Ident, ImplItem, ImplItemFn, ItemImpl, LitInt, LitStr, Result, Token, Type,
+    Error, FnArg, Ident, ImplItem, ImplItemFn, ItemImpl, LitInt, LitStr, Path, Result, Token, Type,
     parse::{Parse, ParseStream},
 };
 
@@ -15,6 +15,8 @@ pub(crate) struct VnodeArgs {
     name: LitStr,
     state: Option<StateKind>,
     n: Option<LitInt>,
+    /// The function that places a key on the ring.
+    position: Option<Path>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -26,15 +28,19 @@ enum StateKind {
 
 impl Parse for VnodeArgs {
     fn parse(input: ParseStream<'_>) -> Result<Self> {
-        let mut args = Self { name: parse_name(input, "vnode")?, state: None, n: None };
+        let mut args = Self { name: parse_name(input, "vnode")?, state: None, n: None, position: None };
         while input.parse::<Option<Token![,]>>()?.is_some() && !input.is_empty() {
             let argument: Ident = input.parse()?;
-            if argument != "state" && argument != "n" {
-                return Err(Error::new_spanned(argument, "expected `state` or `n`"));
+            if argument != "state" && argument != "n" && argument != "position" {
+                return Err(Error::new_spanned(argument, "expected `state`, `n` or `position`"));
             }
             input.parse::<Token![=]>()?;
             if argument == "n" {
                 args.n = Some(input.parse()?);
+                continue;
+            }
+            if argument == "position" {
+                args.position = Some(input.parse()?);
                 continue;
             }
 
@@ -95,6 +101,7 @@ pub(crate) fn expand(args: &VnodeArgs, mut block: ItemImpl) -> Result<TokenStrea
     let handlers = calls.all.iter().map(|call| handler_of(of, call));
     let name = &args.name;
     let state = args.registration();
+    let position = args.position.iter();
     Ok(quote! {
         #block
         #declared
@@ -115,6 +122,11 @@ pub(crate) fn expand(args: &VnodeArgs, mut block: ItemImpl) -> Result<TokenStrea
                     #events
                     #state
                 }
+                #(
+                    fn position(key: &[u8]) -> #core::ring::Position {
+                        #position(key)
+                    }
+                )*
             }
             #durable
             #lifecycle

@@ -17,6 +17,7 @@ mod row_memory;
 mod sends;
 mod snapshots;
 mod vnode_moves;
+mod vnode_repair;
 mod vnode_replicas;
 
 use stateright::{Checker, HasDiscoveries, Model, Property};

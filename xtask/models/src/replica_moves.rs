@@ -50,8 +50,14 @@ struct Attempt {
 enum Write {
     Unsent,
     /// `is_early` says that it has begun before all nodes knew the latest attempt.
-    Running { n_vals: u8, is_early: bool },
-    Acknowledged { holders: u8, row_n: u8 },
+    Running {
+        n_vals: u8,
+        is_early: bool,
+    },
+    Acknowledged {
+        holders: u8,
+        row_n: u8,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -129,7 +135,9 @@ impl State {
                 Stage::Raised
             }
             (Stage::Known, _) => Stage::Raised,
-            (Stage::Raised, Write::Acknowledged { holders, row_n }) if self.without != Some(Rule::Compare) => {
+            (Stage::Raised, Write::Acknowledged { holders, row_n })
+                if self.without != Some(Rule::Compare) =>
+            {
                 *holders |= first_slots(*row_n);
                 Stage::Compared
             }
@@ -168,7 +176,9 @@ impl State {
         }
         for advances in [3, 1] {
             let learning = [Action::BeginAttempt, Action::Learn(0), Action::Learn(1)];
-            for action in learning.into_iter().chain([Action::Advance].repeat(advances)).chain([Action::Commit]) {
+            for action in
+                learning.into_iter().chain([Action::Advance].repeat(advances)).chain([Action::Commit])
+            {
                 self.step(action);
             }
         }

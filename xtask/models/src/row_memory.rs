@@ -144,7 +144,9 @@ impl State {
                 Step::QueuedThere
             }
             Step::QueuedHere => self.has(Rule::UpdatesWaitOutsideTheLane).then_some(Step::Waiting)?,
-            Step::QueuedThere => (self.used(1 - request.node, Role::Replica) == 0).then_some(Step::RunningThere)?,
+            Step::QueuedThere => {
+                (self.used(1 - request.node, Role::Replica) == 0).then_some(Step::RunningThere)?
+            }
             Step::RunningThere => Step::Done,
             Step::Done => return None,
         };

@@ -14,7 +14,7 @@
 
 use super::{
     compare::{Part, Source},
-    roots, split,
+    roots, split, vnodes,
 };
 use crate::{
     dispatch::{Outgoing, Shared},
@@ -99,6 +99,7 @@ pub async fn run(shared: Arc<Shared>) {
     let mut exchange =
         Exchange { shared: shared.clone(), idle: BTreeMap::new(), last_peer: NodeId::default() };
     let every = shared.anti_entropy.interval.min(EVERY_MAX);
+    let mut first_round = None;
     loop {
         let every = if shared.handoff.missed_writes.to_compare().is_some() {
             every.min(AFTER_ABSENCE)
@@ -121,7 +122,13 @@ pub async fn run(shared: Arc<Shared>) {
             let compared = shared.env.worker(worker_names::ANTI_ENTROPY).watch(round).await;
             shared.anti_entropy.comparisons.note_complete(compared.iter().map(Pair::key), began);
             if let Some(absence) = absence {
-                shared.handoff.missed_writes.compared(absence, uncompared(&shared, &topology, &compared));
+                // The comparisons of vnodes outlast the round that starts them.
+                first_round.take_if(|(known, _)| *known != absence);
+                let (_, since) = *first_round.get_or_insert((absence, began));
+
+                let mut ranges = uncompared(&shared, &topology, &compared);
+                ranges.add(vnodes::uncompared_since(&shared, &topology, since));
+                shared.handoff.missed_writes.compared(absence, ranges);
             }
         }
     }
@@ -180,7 +187,8 @@ impl Exchange {
             None => self.shared.master.mergeable(topology),
         };
         let mut pairs = pairs(topology, &services);
-        let known: BTreeSet<_> = pairs.iter().map(Pair::key).collect();
+        let mut known: BTreeSet<_> = pairs.iter().map(Pair::key).collect();
+        known.extend(vnodes::start_rounds(&self.shared, topology));
         self.shared.anti_entropy.comparisons.expect(&known);
         pairs.retain(|pair| self.shared.reach(self.shared.master.services[pair.service].code).up(pair.with));
         match scope {

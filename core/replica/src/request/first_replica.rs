@@ -1,6 +1,6 @@
 //! Commands that one owner runs: those for a partition, and those for a vnode that owns its state.
 //!
-//! A command goes to a further owner only if the last has not run it, or if it changes nothing.
+//! A command goes to a further owner only if the last has not run it, if it changes nothing, or if it is idempotent.
 
 use super::{
     Plan, RequestError,
@@ -34,6 +34,7 @@ pub(super) struct Command<'a> {
     pub(super) message: u16,
     pub(super) kind: MessageKind,
     pub(super) frees_room: bool,
+    pub(super) retry_elsewhere: bool,
     pub(super) body: Bytes,
 }
 
@@ -49,12 +50,14 @@ impl Command<'_> {
     pub(super) async fn run(&self, slots: u16) -> Result<(SlotOwner, Bytes), RequestError> {
         let Self { shared, plan, kind, .. } = *self;
         let state = shared.master.services[plan.service].stateful.as_ref();
+        let is_replicated = state.is_some_and(|state| state.is_replicated());
+        let is_repeatable = !kind.is_write || is_replicated && self.retry_elsewhere;
         let rules = RouteRules {
             me: shared.me,
             deadline: plan.deadline,
-            repetition: if kind.is_write { Repetition::Never } else { Repetition::AfterSilence },
+            repetition: if is_repeatable { Repetition::AfterSilence } else { Repetition::Never },
             // Without replication, a further owner has none of the first one's state.
-            is_exclusive: !state.is_some_and(|state| state.is_replicated()),
+            is_exclusive: !is_replicated,
             start_wait: DEADLINE_MAX,
             retry_pause: ASK_AGAIN,
         };

@@ -9,7 +9,7 @@ use super::{
     service::ErasedVnode,
 };
 use crate::{
-    reply::{Failure, FailureCode, Outcome, ReplyTo},
+    reply::{FailureCode, Outcome, ReplyTo},
     ring::Partition,
     vnode::deferred::{Deferred, HandlerId},
 };
@@ -72,17 +72,17 @@ impl<I: Wire> Ctx<'_, I> {
 }
 
 impl LaneContext {
-    /// Calls a vnode's event handler, and returns its effects.
+    /// Calls a vnode's event handler, and returns its effects. After a panic, those so far are the error.
     pub(crate) fn tell(
         &self,
         (service, partition): (usize, Partition),
         vnode: &mut dyn ErasedVnode,
         actor: Option<Actor>,
         event: VnodeEvent,
-    ) -> Result<Option<Box<Effects>>, Failure> {
+    ) -> Result<Box<Effects>, Box<Effects>> {
         let of = &self.services[service];
         if !of.has_events {
-            return Ok(None);
+            return Ok(Box::default());
         }
 
         let call = Call {
@@ -100,8 +100,8 @@ impl LaneContext {
         let mut cell = RowCell { actor, ..RowCell::of(Content::Absent) };
         let told =
             self.env.callback(of.name, "event").call(|| vnode.event(event, call, &mut cell, &self.dots));
-        told.map_err(|panic| Failure::because(FailureCode::Panicked, panic))?;
-        Ok(cell.effects)
+        let effects = cell.effects.unwrap_or_default();
+        if told.is_ok() { Ok(effects) } else { Err(effects) }
     }
 
     /// Starts the work that a handler has spawned.

@@ -206,7 +206,8 @@ impl VnodeMaster {
         let of = &self.services[service];
         let message = request.head.message;
         let is_keyless = || {
-            message == core_message::STATE || of.messages.get(&message).is_some_and(|it| it.is_for_partition)
+            matches!(message, core_message::STATE | core_message::STATE_SYNC)
+                || of.messages.get(&message).is_some_and(|it| it.is_for_partition)
         };
         if (of.position)(&request.key) != request.head.position && !is_keyless() {
             let why = "the key does not hash to the requested position";

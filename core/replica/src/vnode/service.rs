@@ -217,17 +217,20 @@ impl ErasedService {
         let messages = registry.table;
         let deltas = registry.deltas;
         let stateful = registry.stateful.map(Arc::new);
-        let of_state = stateful.as_ref().map(|kind| {
-            let shape = stateful::message::shape(kind.shape);
-            MessageSchema { id: core_message::STATE, name: "state", shape, released: shape }
-        });
+        let of_state = stateful.as_ref().map(|kind| stateful::message::schemas(kind.shape));
         let list = move |ItemSchema { shape, released }| {
             let of_core = core_message::ALL.map(|(id, name)| MessageSchema { id, name, shape, released });
             let of_deltas = deltas.map(|deltas| {
                 let shape = schema::mix(shape, schema::mix(Interval::SHAPE, deltas.shape()));
                 MessageSchema { id: core_message::DELTAS, name: "deltas", shape, released: shape }
             });
-            messages.iter().copied().chain(of_core).chain(of_deltas).chain(of_state).collect::<Vec<_>>()
+            messages
+                .iter()
+                .copied()
+                .chain(of_core)
+                .chain(of_deltas)
+                .chain(of_state.into_iter().flatten())
+                .collect::<Vec<_>>()
         };
         let kinds = registry.handlers.iter().map(|(message, handler)| (*message, handler.kind));
         let kinds = FxHashMap::from_iter(kinds);

@@ -11,7 +11,10 @@
 use super::{Occupant, Partition, PartitionSlots, REPLICAS_MAX, SlotEntry, position::leading_u64};
 use rondel_proto::id::{NodeId, Ver};
 use smallvec::SmallVec;
-use std::sync::{Arc, OnceLock};
+use std::{
+    borrow::Cow,
+    sync::{Arc, OnceLock},
+};
 
 /// A member of the cluster, as far as preference lists need it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -211,6 +214,17 @@ impl PreferenceList {
         let indexes = nodes.filter_map(|node| self.roster.index_of(node));
         let eligible = indexes.filter(|index| self.roster.0[*index].may_stand_in);
         self.order = OnceLock::from(eligible.filter_map(|index| index.try_into().ok()).collect::<Vec<u32>>());
+    }
+
+    /// Returns the list in which each slot that is being filled has its new owner already.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn as_filled(&self) -> Cow<'_, Self> {
+        let mut list = Cow::Borrowed(self);
+        for (slot, entry) in self.slots.iter().enumerate().filter(|(_, entry)| entry.read_node().is_none()) {
+            list.to_mut().slots[slot] = SlotEntry::stable(entry.destined());
+        }
+        list
     }
 
     fn fallbacks(&self) -> impl Iterator<Item = &RosterEntry> {

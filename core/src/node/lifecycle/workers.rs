@@ -5,7 +5,7 @@
 //! docs/operating/workers.md lists the names.
 
 use crate::{
-    anti_entropy::exchange,
+    anti_entropy::{self, exchange},
     consensus::FORMAT_OF_DELIVERY,
     env::{TaskHandle, WorkerPanicError},
     gc::tombstones,
@@ -103,6 +103,9 @@ impl Node {
             });
             self.start_worker(names::VNODE_REFILL, move |node| {
                 stateful::refill::run(node.shared.clone(), index)
+            });
+            self.start_worker(names::VNODE_REPAIR, move |node| {
+                anti_entropy::vnodes::run(node.shared.clone(), index)
             });
         }
     }

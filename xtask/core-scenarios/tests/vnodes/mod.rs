@@ -4,7 +4,11 @@
 
 mod commands;
 mod lifecycle;
+mod mistakes;
+mod quorums;
+mod repair;
 mod replicas;
+mod series;
 mod state;
 
 use rondel_core::{

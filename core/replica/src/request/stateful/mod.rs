@@ -1,19 +1,21 @@
 //! Coordinates the commands of vnodes that own their state (docs/internals/stateful-vnodes.md).
 //!
-//! One vnode runs a command. With replicas, a [write](replicate) then sends the values that it has touched to the others,
-//! and a [read](reconcile) first merges their values of its key.
+//! One vnode runs a command. With replicas, a [write](replicate) then sends the values that it has touched to the others.
+//! A read or a strict write first [brings that vnode up to date](reconcile).
 
+pub(crate) mod pull;
 mod reconcile;
 mod replicate;
 
 pub use replicate::merge_into;
 
 use super::{
-    Plan, Request, RequestError,
+    Options, Plan, Request, RequestError,
     first_replica::{ASK_AGAIN, Command, SlotOwner, may_lack_writes, owners_of},
 };
 use crate::{
     dispatch::{Outgoing, Shared},
+    quorum::Quorum,
     reply::{Failure, FailureCode, Outcome},
     ring::Partition,
     topology::Topology,
@@ -54,25 +56,39 @@ impl<V: Vnode, K> Request<V, K> {
     ) -> Result<Bytes, RequestError> {
         let shared = &self.service.shared;
         let kind = self.kind_of(message);
-        run(Command { shared, plan, message, kind, frees_room: self.options.frees_room, body }).await
+        let Options { frees_room, retry_elsewhere, .. } = self.options;
+        let must_reconcile = self.must_reconcile(plan, kind);
+        run(Command { shared, plan, message, kind, frees_room, retry_elsewhere, body }, must_reconcile).await
+    }
+
+    /// Whether the vnode that runs a command needs what a quorum of the replicas has.
+    fn must_reconcile(&self, plan: &Plan, kind: MessageKind) -> bool {
+        let Quorum { n, need, strict, .. } = plan.quorum;
+        let is_wanted = match kind {
+            MessageKind { is_write: true, .. } => strict || self.by_first_owner,
+            MessageKind { is_for_partition: true, .. } => strict || need == n,
+            _ => true,
+        };
+        is_wanted && need > 1
     }
 }
 
 #[rondel_proto::boxed]
-async fn run(command: Command<'_>) -> Result<Bytes, RequestError> {
+async fn run(command: Command<'_>, must_reconcile: bool) -> Result<Bytes, RequestError> {
     let Command { shared, plan, kind, .. } = command;
     let Some(state) = &shared.master.services[plan.service].stateful else {
         return Ok(command.run(ALL_SLOTS).await?.1);
     };
     until_listed(shared, plan).await?;
 
-    if state.is_replicated() && kind.is_write {
-        let (runner, reply) = command.run(ALL_SLOTS).await?;
-        return replicate::replicate(shared, plan, runner, reply).await;
-    }
-    let must_reconcile = state.is_replicated() && !kind.is_for_partition && plan.quorum.need > 1;
+    let tally =
+        (state.is_replicated() && kind.is_write).then(|| replicate::tally(shared, plan)).transpose()?;
     let slots = if must_reconcile { reconcile::reconcile(&command).await? } else { ALL_SLOTS };
-    Ok(command.run(slots).await?.1)
+    let (runner, reply) = command.run(slots).await?;
+    match tally {
+        Some(tally) => replicate::replicate(shared, plan, tally, (runner, reply)).await,
+        None => Ok(reply),
+    }
 }
 
 async fn until_listed(shared: &Shared, plan: &Plan) -> Result<(), RequestError> {

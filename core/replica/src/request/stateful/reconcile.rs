@@ -1,143 +1,185 @@
-//! The quorum of a read: merges the replicas' values of a key, and repairs those that differ.
+//! The read quorum of a command: brings one replica what a quorum has of the keys that begin with the command's key.
 
-use super::replicate::merge_into;
+use super::pull::{NodeFailure, PullPurpose, ReplicaSet};
 use crate::{
-    dispatch::Outgoing,
     env::Priority,
     overload::weight_of,
-    reply::{Failure, FailureCode},
+    reply::FailureCode,
     request::{
-        RequestError, Requirement,
+        RequestError, Requirement, causes,
         first_replica::{ASK_AGAIN, Command, SlotOwner, may_lack_writes},
     },
     topology::Topology,
-    vnode::stateful::message::{StateEntry, StateRequest, decode},
+    vnode::stateful::message::KeyRange,
 };
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use rondel_proto::id::NodeId;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-/// How long a sloppy read waits for further owners, once one has answered.
+/// How long a command waits for further owners, once enough have answered.
 const PATIENCE: Duration = Duration::from_secs(1);
-
-type Value = Option<Vec<u8>>;
 
 #[derive(Default)]
 struct Responses {
-    values: Vec<(SlotOwner, Value)>,
-    failures: Vec<(NodeId, Failure)>,
+    /// The owners that have answered, best first, each with the sum of its digests.
+    sums: Vec<(SlotOwner, u64)>,
+    failures: Vec<NodeFailure>,
 }
 
-/// Returns the slots whose vnodes now have all that a quorum has of the command's key.
+/// Returns the slots whose vnodes now have all that R owners had. Unless the quorum is strict, those that answer suffice.
 pub(super) async fn reconcile(command: &Command<'_>) -> Result<u16, RequestError> {
     let Command { shared, plan, .. } = *command;
-    let values = read_quorum(command).await?;
-    let of = &shared.master.services[plan.service];
-    let merge = of.stateful.as_ref().and_then(|state| state.merge).expect("the service has replicas");
-
-    let mut merged: Value = None;
-    for value in values.iter().filter_map(|(_, value)| value.as_ref()) {
-        let held = merged.get_or_insert_with(|| value.clone());
-        if held != value {
-            let both = shared.env.callback(of.name, "merge").call(|| merge(held, value));
-            let both = both.map_err(|panic| RequestError::Refused(panic.to_string()))?;
-            *held = both.map_err(|bad| RequestError::BadAnswer(bad.to_string()))?.into();
-        }
-    }
-
-    let (current, mut stale): (Vec<_>, Vec<_>) = values.into_iter().partition(|(_, value)| *value == merged);
-    let mut slots = current.iter().fold(0, |slots, (owner, _)| slots | 1 << owner.slot);
-    let weight = weight_of(merged.as_ref().map_or(0, Vec::len));
-    let entry = [StateEntry { position: plan.at.position, key: plan.at.key.to_vec(), value: merged }];
-
-    if slots == 0 {
-        let (owner, _) = stale.swap_remove(0);
-        let repaired = merge_into(shared, (plan.service, owner.slot), &entry, plan.deadline).await;
-        repaired.map_err(|(_, failure)| RequestError::of(failure))?;
-        slots = 1 << owner.slot;
-    }
-    for (owner, _) in stale {
-        if !shared.affords(&shared.overload.read_repairs, weight, Priority::High) {
-            break;
-        }
-        let shared = shared.clone();
-        let entry = entry.clone();
-        let slot = (plan.service, owner.slot);
-        shared.env.clone().spawn("read-repair", async move {
-            if merge_into(&shared, slot, &entry, shared.env.now() + PATIENCE).await.is_ok() {
-                shared.metrics.read_repairs.increment(1);
-                shared.overload.read_repairs.refund(weight);
-            }
-        });
-    }
-    Ok(slots)
-}
-
-/// Returns the values of R owners. Unless the quorum is strict, those that answer suffice.
-async fn read_quorum(command: &Command<'_>) -> Result<Vec<(SlotOwner, Value)>, RequestError> {
-    let Command { shared, plan, .. } = *command;
     let least = if plan.quorum.strict { plan.quorum.need } else { plan.quorum.owners.max(1) };
+    let range = KeyRange::of_prefix(&plan.at.key);
     let mut topology = plan.topology.clone();
+    let mut slots = u16::MAX;
     loop {
-        let Responses { values, failures } = ask_owners(command, &topology, least).await?;
-        let have = u8::try_from(values.len()).unwrap_or(u8::MAX);
-        if have >= plan.quorum.need {
-            return Ok(values);
-        }
+        let replicas = ReplicaSet {
+            shared,
+            topology: &topology,
+            service: plan.service,
+            position: plan.at.position,
+            purpose: PullPurpose::Command(plan.deadline),
+        };
+        let owners = command.owners(&topology, slots)?;
+        let Responses { sums, failures } = ask_owners(command, replicas, &owners, &range, least).await;
+        let have = u8::try_from(sums.len()).unwrap_or(u8::MAX);
 
-        let mut newer = None;
-        for (node, failure) in &failures {
-            newer = newer.or(shared.follow(&topology, plan.at.position, *node, failure, plan.deadline).await);
-        }
-        if let Some(newer) = newer {
+        if have < plan.quorum.need
+            && let Some(newer) = follow(command, &topology, &failures).await
+        {
             topology = newer;
             continue;
         }
-        if have >= least {
-            return Ok(values);
+        if have < least {
+            let is_soon_ready = failures.iter().any(|(_, failure)| failure.code == FailureCode::NotReady);
+            if !is_soon_ready || shared.env.now() + 2 * ASK_AGAIN >= plan.deadline {
+                let failures = causes::named(&topology, failures);
+                return Err(RequestError::Unmet {
+                    requirement: Requirement::Need,
+                    need: least,
+                    have,
+                    failures,
+                });
+            }
+            shared.env.sleep(ASK_AGAIN).await;
+            continue;
         }
 
-        let is_soon_ready = failures.iter().any(|(_, failure)| failure.code == FailureCode::NotReady);
-        if !is_soon_ready || shared.env.now() + 2 * ASK_AGAIN >= plan.deadline {
-            let failures = crate::request::causes::named(&topology, failures);
-            return Err(RequestError::Unmet { requirement: Requirement::Need, need: least, have, failures });
+        let failed = match converge(command, replicas, &topology, &sums, &range).await {
+            Ok(slots) => return Ok(slots),
+            Err(failed) => [failed],
+        };
+        if let Some(newer) = follow(command, &topology, &failed).await {
+            topology = newer;
+            continue;
         }
-        shared.env.sleep(ASK_AGAIN).await;
+
+        // The other owners may be a quorum too.
+        let [(node, failure)] = failed;
+        let before = slots;
+        slots &= !mask_of(owners.iter().filter(|owner| owner.node == node));
+        if slots == before || mask_of(&owners) & slots == 0 || shared.env.now() >= plan.deadline {
+            return Err(RequestError::of(failure));
+        }
     }
 }
 
 async fn ask_owners(
     command: &Command<'_>,
-    topology: &Topology,
+    replicas: ReplicaSet<'_>,
+    owners: &[SlotOwner],
+    range: &KeyRange,
     least: u8,
-) -> Result<Responses, RequestError> {
-    let Command { shared, plan, .. } = *command;
-    let owners = command.owners(topology, u16::MAX)?;
+) -> Responses {
+    let Command { shared, plan, kind, .. } = *command;
     let reach = shared.reach(shared.master.services[plan.service].code);
     // While hints are on their way, an acknowledged write may be on one owner only.
     let is_any_behind = owners.iter().any(|owner| may_lack_writes(&reach, owner.node));
     let wanted = if is_any_behind { owners.len() } else { plan.quorum.need.into() };
 
-    let ask = |owner: SlotOwner| {
-        let slot = (plan.service, plan.at.position, owner.slot);
-        let request = shared.state_request(topology, slot, &StateRequest::Get, plan.deadline);
-        let reply = shared.ask(owner.node, plan.service, Outgoing { key: plan.at.key.clone(), ..request });
-        async move { (owner, reply.await.and_then(decode::<Value>)) }
-    };
-    let mut pending = FuturesUnordered::from_iter(owners.into_iter().map(ask));
+    let ask = |owner: SlotOwner| async move { (owner, replicas.sum(owner, range).await) };
+    let mut pending = FuturesUnordered::from_iter(owners.iter().copied().map(ask));
 
     let mut responses = Responses::default();
     let mut until = plan.deadline;
-    while responses.values.len() < wanted
-        && let Ok(Some((owner, value))) = shared.env.timeout_at(until, pending.next()).await
+    // In a healthy cluster, the first owner runs all writes.
+    let mut awaits_first = kind.is_write;
+    while (responses.sums.len() < wanted || awaits_first)
+        && let Ok(Some((owner, sum))) = shared.env.timeout_at(until, pending.next()).await
     {
-        match value {
-            Ok(value) => responses.values.push((owner, value)),
-            Err(failure) => responses.failures.push((owner.node, failure)),
+        awaits_first &= owners.first() != Some(&owner);
+        match sum {
+            Ok(sum) => responses.sums.push((owner, sum)),
+            Err(failure) => responses.failures.push(failure),
         }
-        if responses.values.len() >= least.into() {
+        if responses.sums.len() >= least.into() {
             until = until.min(shared.env.now() + PATIENCE);
         }
     }
-    Ok(responses)
+
+    responses.sums.sort_by_key(|(owner, _)| owners.iter().position(|other| other == owner));
+    responses
+}
+
+/// Brings the best owner what the others have. Returns the slots that have everything.
+async fn converge(
+    command: &Command<'_>,
+    replicas: ReplicaSet<'_>,
+    topology: &Arc<Topology>,
+    sums: &[(SlotOwner, u64)],
+    range: &KeyRange,
+) -> Result<u16, NodeFailure> {
+    let (best, held) = sums[0];
+    let differing = Vec::from_iter(sums.iter().filter(|(_, sum)| *sum != held).map(|(owner, _)| *owner));
+    if differing.is_empty() {
+        return Ok(mask_of(sums.iter().map(|(owner, _)| owner)));
+    }
+
+    for source in &differing {
+        replicas.pull(best, *source, range.clone()).await?;
+    }
+    for target in differing {
+        repair(command, topology, (target, best), range.clone());
+    }
+    Ok(1 << best.slot)
+}
+
+/// Starts a read repair, if the node can afford one.
+fn repair(
+    command: &Command<'_>,
+    topology: &Arc<Topology>,
+    (target, source): (SlotOwner, SlotOwner),
+    range: KeyRange,
+) {
+    let Command { shared, plan, .. } = *command;
+    let weight = weight_of(0);
+    if !shared.affords(&shared.overload.read_repairs, weight, Priority::High) {
+        return;
+    }
+
+    let (shared, topology) = (shared.clone(), topology.clone());
+    let (service, position) = (plan.service, plan.at.position);
+    shared.env.clone().spawn("read-repair", async move {
+        let purpose = PullPurpose::Command(shared.env.now() + PATIENCE);
+        let replicas = ReplicaSet { shared: &shared, topology: &topology, service, position, purpose };
+        if let Ok(pulled) = replicas.pull(target, source, range).await {
+            shared.metrics.read_repairs.increment((pulled > 0).into());
+            shared.overload.read_repairs.refund(weight);
+        }
+    });
+}
+
+/// Returns the newer topology that one of the failures has named.
+async fn follow(command: &Command<'_>, known: &Topology, failures: &[NodeFailure]) -> Option<Arc<Topology>> {
+    let Command { shared, plan, .. } = *command;
+    for (node, failure) in failures {
+        if let Some(newer) = shared.follow(known, plan.at.position, *node, failure, plan.deadline).await {
+            return Some(newer);
+        }
+    }
+    None
+}
+
+fn mask_of<'a>(owners: impl IntoIterator<Item = &'a SlotOwner>) -> u16 {
+    owners.into_iter().fold(0, |slots, owner| slots | 1 << owner.slot)
 }

@@ -4,44 +4,64 @@
 
 use crate::{
     dispatch::{Outgoing, Shared},
+    quorum::{Ask, AskId, Tally, Verdict},
     reply::{Failure, FailureCode},
     request::{
-        Plan, RequestError, Requirement,
+        Plan, RequestError, causes,
         first_replica::{ASK_AGAIN, SlotOwner, owners_of},
     },
-    ring::Use,
+    ring::{ActiveList, Use},
+    topology::Topology,
     vnode::stateful::message::{ReplicatedReply, StateEntry, StateRequest, bytes_of, decode},
 };
 use bytes::Bytes;
-use rondel_proto::{
-    frame::Head,
-    id::{NodeId, Position},
+use futures_util::{
+    StreamExt as _,
+    future::{join, join_all},
+    stream::FuturesUnordered,
 };
+use rondel_proto::{frame::Head, id::NodeId};
 use std::{
-    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::sync::mpsc;
+use tokio::sync::watch;
 
 /// How long an owner has to merge a write, and then each fallback to store its hint.
 const COPY_TIME: Duration = Duration::from_secs(3);
 /// The entries of one message. A single entry may be larger.
 const MESSAGE_BYTES: usize = 1 << 20;
 
-/// Where a slot's copy of a write is.
-enum Copy {
-    Owner(NodeId),
-    Hint(NodeId),
-    Failed(NodeId, Failure),
+/// A write that its runner has, on its way to the other replicas.
+struct Replication {
+    shared: Arc<Shared>,
+    plan: Plan,
+    runner: SlotOwner,
+    entries: Vec<StateEntry>,
+    list: ActiveList,
+}
+
+struct Progress {
+    tally: Tally,
+    failures: Vec<(NodeId, Failure)>,
+}
+
+/// Returns the tally of a write, unless the nodes that are up can't meet its quorum.
+pub(super) fn tally(shared: &Shared, plan: &Plan) -> Result<Tally, RequestError> {
+    Tally::new(plan.quorum, &list_of(shared, &plan.topology, plan)).map_err(|unmet| {
+        RequestError::unmet(
+            unmet,
+            causes::owners_down(shared, &plan.topology, plan.at.position, plan.quorum.n),
+        )
+    })
 }
 
 /// Replicates the entries in a write's reply, and returns the handler's reply once the quorum has them.
 pub(super) async fn replicate(
     shared: &Arc<Shared>,
     plan: &Plan,
-    runner: SlotOwner,
-    reply: Bytes,
+    mut tally: Tally,
+    (runner, reply): (SlotOwner, Bytes),
 ) -> Result<Bytes, RequestError> {
     let ReplicatedReply { reply, mut entries } =
         decode(reply).map_err(|failure| RequestError::BadAnswer(failure.to_string()))?;
@@ -50,67 +70,126 @@ pub(super) async fn replicate(
         return Ok(reply.into());
     }
 
-    let entries = Arc::<[StateEntry]>::from(entries);
-    let (sender, mut copies) = mpsc::unbounded_channel();
-    for slot in (0..plan.quorum.n).filter(|slot| *slot != runner.slot) {
-        let copy = copy(shared.clone(), (plan.service, slot), entries.clone(), plan.quorum.strict);
-        let sender = sender.clone();
-        let copy = shared.lifecycle.coordination.track(async move { drop(sender.send(copy.await)) });
-        shared.env.spawn("replicate", copy);
-    }
-    drop(sender);
+    // The write has run, so it goes to the other replicas even if its quorum has become impossible.
+    let topology = shared.topology().unwrap_or_else(|| plan.topology.clone());
+    let list = list_of(shared, &topology, plan);
+    _ = tally.follow(&list);
 
-    let quorum = plan.quorum;
-    let mut owners = 1;
-    let mut owning_nodes = BTreeSet::from([runner.node]);
-    let mut hint_holders = BTreeSet::new();
-    let mut failures = Vec::new();
-    loop {
-        // A hint beside a replica would be lost with it.
-        let nodes = u8::try_from(owning_nodes.union(&hint_holders).count()).unwrap_or(u8::MAX);
-        let have = owners + u8::try_from(hint_holders.difference(&owning_nodes).count()).unwrap_or(0);
-        let requirements = [
-            (Requirement::Need, quorum.need, have),
-            (Requirement::Owners, quorum.owners, owners),
-            (Requirement::Nodes, quorum.nodes, nodes),
-        ];
-        let Some((requirement, need, have)) = requirements.into_iter().find(|(_, need, have)| have < need)
-        else {
-            return Ok(reply.into());
-        };
+    let (sender, mut progress) = watch::channel(Progress { tally, failures: Vec::new() });
+    let plan = Plan { topology, ..plan.clone() };
+    let replication = Replication { shared: shared.clone(), plan: plan.clone(), runner, entries, list };
+    shared.env.spawn("replicate", shared.lifecycle.coordination.track(replication.run(sender)));
 
-        match shared.env.timeout_at(plan.deadline, copies.recv()).await {
-            Ok(Some(Copy::Owner(node))) => {
-                owners += 1;
-                owning_nodes.insert(node);
-            }
-            Ok(Some(Copy::Hint(node))) => _ = hint_holders.insert(node),
-            Ok(Some(Copy::Failed(node, failure))) => failures.push((node, failure)),
-            Ok(None) => {
-                let failures = crate::request::causes::named(&plan.topology, failures);
-                return Err(RequestError::Unmet { requirement, need, have, failures });
-            }
-            Err(_) => return Err(RequestError::Timeout { need, have }),
+    let is_decided = |progress: &Progress| progress.tally.verdict() != Verdict::Waiting;
+    let decided = async { progress.wait_for(is_decided).await.map(drop) };
+    _ = shared.env.timeout_at(plan.deadline, decided).await;
+
+    let Progress { tally, failures } = &*progress.borrow();
+    match tally.verdict() {
+        Verdict::Satisfied(_) => Ok(reply.into()),
+        Verdict::Impossible(unmet) => {
+            Err(RequestError::unmet(unmet, causes::named(&plan.topology, failures.clone())))
+        }
+        Verdict::Waiting => {
+            Err(RequestError::Timeout { need: plan.quorum.need, have: tally.achieved().copies() })
         }
     }
 }
 
-/// Brings entries to a slot's owner, or else to a fallback. A hint does not count for a `strict` quorum.
-async fn copy(shared: Arc<Shared>, slot: (usize, u8), entries: Arc<[StateEntry]>, strict: bool) -> Copy {
-    let (owner, failure) = match merge_into(&shared, slot, &entries, shared.env.now() + COPY_TIME).await {
-        Ok(owner) => return Copy::Owner(owner),
-        Err(failed) => failed,
-    };
+fn list_of(shared: &Shared, topology: &Topology, plan: &Plan) -> ActiveList {
+    let reach = shared.reach(shared.master.services[plan.service].code);
+    let preferences = topology.preference_list(topology.partition(plan.at.position)).as_filled();
+    match plan.quorum.strict {
+        true => preferences.strict(plan.quorum.n.into(), Use::Read, |node| reach.up(node)),
+        false => preferences.active(plan.quorum.n.into(), Use::Read, |node| reach.up(node)),
+    }
+}
 
-    // An owner that is merely slow gets no second copy on the network.
-    let is_slow = matches!(failure.code, FailureCode::Expired | FailureCode::Overloaded);
-    let fallback = fallback(&shared, slot, entries[0].position).filter(|_| !is_slow);
-    for holder in fallback.into_iter().chain([shared.me]) {
-        if hint(&shared, slot, &entries, holder).await.is_ok() {
-            return if strict { Copy::Failed(owner, failure) } else { Copy::Hint(holder) };
+impl Replication {
+    /// Runs until each slot has the entries or a hint, or no node is left to try.
+    async fn run(self, progress: watch::Sender<Progress>) {
+        let mut pending = FuturesUnordered::new();
+        let mut hinted = Vec::new();
+        let mut finished: Option<(AskId, Result<(), Failure>)> = None;
+        loop {
+            let mut unsent = Vec::new();
+            // A failure and its hedges are one change, or the caller would see an impossible quorum in between.
+            progress.send_modify(|progress| {
+                if let Some((id, outcome)) = finished.take() {
+                    progress.record(id, outcome);
+                }
+                self.hedge(progress, &mut hinted);
+                unsent.extend(progress.tally.unsent().map(|(id, ask)| (id, *ask)));
+                unsent.iter().for_each(|(id, _)| progress.tally.sent(*id));
+            });
+
+            pending.extend(unsent.into_iter().map(|(id, ask)| self.send(id, ask)));
+            finished = pending.next().await;
+            if finished.is_none() {
+                break;
+            }
+        }
+
+        // A strict quorum counts no hints, but they bring the write to an owner as soon as it returns.
+        let missed = if self.plan.quorum.strict { progress.borrow().tally.open_slots() } else { 0 };
+        for slot in self.slots(missed & !(1 << self.runner.slot)) {
+            _ = hint(&self.shared, (self.plan.service, slot), &self.entries, self.shared.me).await;
         }
     }
-    Copy::Failed(owner, failure)
+
+    /// Chooses a holder for the hint of each slot whose requests have failed: a fallback, and at last this node.
+    fn hedge(&self, Progress { tally, failures }: &mut Progress, hinted: &mut Vec<(u8, NodeId)>) {
+        let Self { shared, plan, list, .. } = self;
+        let reach = shared.reach(shared.master.services[plan.service].code);
+        let preferences = plan.topology.preference_list(list.partition());
+        let failed = Vec::from_iter(failures.iter().map(|(node, _)| *node));
+        // An owner that is merely slow gets no second copy on the network.
+        let is_slow = |(_, failure): &(NodeId, Failure)| {
+            matches!(failure.code, FailureCode::Expired | FailureCode::Overloaded)
+        };
+
+        for slot in self.slots(tally.lost_slots()) {
+            let fallback = preferences.next_fallback(list, slot, &failed, |node| reach.up(node));
+            let fallback = fallback.filter(|_| !failures.last().is_some_and(is_slow));
+            let mut holders = fallback.into_iter().chain([shared.me]);
+            if let Some(holder) = holders.find(|holder| !hinted.contains(&(slot, *holder))) {
+                hinted.push((slot, holder));
+                tally.hedge(slot, holder);
+            }
+        }
+    }
+
+    async fn send(&self, id: AskId, ask: Ask) -> (AskId, Result<(), Failure>) {
+        let Self { shared, plan, runner, entries, .. } = self;
+        let deadline = shared.env.now() + COPY_TIME;
+        let written = if ask.node == runner.node { 1 << runner.slot } else { 0 };
+
+        let merges = self
+            .slots(ask.owned & !written)
+            .map(|slot| merge_into(shared, (plan.service, slot), entries, deadline));
+        let hints =
+            self.slots(ask.stand_in).map(|slot| hint(shared, (plan.service, slot), entries, ask.node));
+        let (merged, hinted) = join(join_all(merges), join_all(hints)).await;
+
+        let merged = merged.into_iter().map(|merged| merged.map(drop).map_err(|(_, failure)| failure));
+        (id, merged.chain(hinted).collect())
+    }
+
+    fn slots(&self, mask: u16) -> impl Iterator<Item = u8> + use<> {
+        (0..self.plan.quorum.n).filter(move |slot| mask >> slot & 1 == 1)
+    }
+}
+
+impl Progress {
+    fn record(&mut self, id: AskId, outcome: Result<(), Failure>) {
+        match outcome {
+            Ok(()) => self.tally.acked(id),
+            Err(failure) => {
+                self.failures.push((self.tally.ask(id).node, failure));
+                self.tally.failed(id);
+            }
+        }
+    }
 }
 
 /// Merges entries into the vnodes of one slot number, and follows moves and splits. Returns the node that has answered last.
@@ -166,20 +245,6 @@ async fn hint(
         entries = rest;
     }
     Ok(())
-}
-
-/// Returns the node that stands in for a slot.
-fn fallback(shared: &Shared, (service, slot): (usize, u8), position: Position) -> Option<NodeId> {
-    let of = &shared.master.services[service];
-    let topology = shared.topology()?;
-    let reach = shared.reach(of.code);
-    let preferences = topology.preference_list(topology.partition(position));
-    let list = preferences.active(of.stateful.as_ref()?.n.into(), Use::Read, |node| reach.up(node));
-
-    let standing_in = list.entries().iter().find(|entry| entry.stand_in >> slot & 1 == 1);
-    standing_in
-        .map(|entry| entry.node)
-        .or_else(|| preferences.next_fallback(&list, slot, &[], |node| reach.up(node)))
 }
 
 /// Returns how many of the first entries make one message.

@@ -138,8 +138,7 @@ impl OpenVnodes {
     fn tell(&mut self, context: &LaneContext, id: VnodeId, event: VnodeEvent) {
         let Some(open) = self.open.get_mut(&id) else { return };
         match context.tell(id, &mut *open.vnode, None, event) {
-            Ok(Some(mut effects)) => self.carry_out(context, id, None, &mut effects),
-            Ok(None) => {}
+            Ok(mut effects) => self.carry_out(context, id, None, &mut effects),
             Err(_) => self.discard(id),
         }
     }

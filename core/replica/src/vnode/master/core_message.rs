@@ -74,6 +74,8 @@ pub(crate) const DELTAS: u16 = 0xFF80;
 
 /// A request about a vnode's own state. Only services with such state have it. See `vnode::stateful`.
 pub const STATE: u16 = 0xFF90;
+/// A comparison of such state. Release 0.1.6 lacks it.
+pub const STATE_SYNC: u16 = 0xFF91;
 
 /// An empty request with an empty reply. See `dispatch::contacts` and `transaction::coordinator::crashes`.
 pub const PING: u16 = 0xFF2D;

@@ -1,11 +1,23 @@
-//! In simulated clusters, checks that a handler has named every key that it has changed.
-//!
-//! It compares the first page of the state before and after the handler, which covers all of a small state.
+//! Checks of an application's vnodes in simulated clusters.
 
-use super::{message::ScanPage, vnode::SlotVnode};
+use super::{
+    message::{KeyRange, ScanPage, StateEntry},
+    state::{RawPage, StatefulVnode},
+    vnode::SlotVnode,
+};
+use crate::{
+    ring::Partition,
+    vnode::{BoxError, ErasedService},
+};
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
+/// Checks that a handler has named every key that it has changed.
+///
+/// It compares the first page of the state before and after the handler, which covers all of a small state.
 pub(super) struct Audit(ScanPage);
 
 impl Audit {
@@ -32,4 +44,48 @@ impl Audit {
                 .then(|| format!("has removed the key `{shown}`, and {remedy}"))
         })
     }
+}
+
+/// Imports entries into a new vnode in `directory`. Checks that `flush` saves them, and that `import` removes each again.
+///
+/// # Errors
+/// The finding, or an error of the vnode.
+pub fn check_callbacks(
+    of: &ErasedService,
+    (partition, directory): (Partition, &Path),
+    entries: &[StateEntry],
+) -> Result<(), BoxError> {
+    let kind = of.stateful.as_ref().ok_or("the vnode has not registered its state")?;
+    let open = || (kind.open)(&*of.config, partition, directory);
+    let has = |vnode: &dyn StatefulVnode, entry: &StateEntry| -> Result<bool, BoxError> {
+        let page = vnode.export(RawPage::new(KeyRange { from: entry.key.clone(), to: None }, 1))?;
+        Ok(page.entries.first().is_some_and(|found| found.key == entry.key && found.value == entry.value))
+    };
+
+    let mut vnode = open()?;
+    let mut imported = Vec::new();
+    for entry in entries {
+        vnode.import(&entry.key, entry.value.as_deref())?;
+        imported.extend(has(&*vnode, entry)?.then_some(entry));
+    }
+    if kind.is_durable() {
+        vnode.flush()?;
+        drop(vnode);
+        vnode = open()?;
+    }
+
+    for entry in imported {
+        let shown = entry.key.escape_ascii();
+        if kind.is_durable() && !has(&*vnode, entry)? {
+            return Err(format!("`flush` has not saved `{shown}`, or `open` has not read it").into());
+        }
+        vnode.import(&entry.key, None)?;
+        if has(&*vnode, entry)? {
+            return Err(format!(
+                "`import` keeps `{shown}` if its value is `None`, so a move would undo a removal"
+            )
+            .into());
+        }
+    }
+    Ok(())
 }

@@ -2,14 +2,17 @@
 
 use super::{
     audit::Audit,
+    hash_tree::HashTree,
     lane::{REVIEW_AFTER, StateLane, Timer},
-    message::{ReplicatedReply, ScanPage, StateEntry, StateRequest, decode},
+    message::{ReplicatedReply, ScanPage, StateEntry, StateRequest, SyncRequest, decode},
     role::{Role, SlotId},
     slots::Slot,
+    sync::TickedKeys,
     vnode::SlotVnode,
 };
 use crate::{
     reply::{Failure, FailureCode, Outcome, ReplyTo},
+    ring::Partition,
     store::Admission,
     vnode::{
         ctx::{Call, Content, RowCell},
@@ -33,6 +36,8 @@ const HELD_MAX: usize = 8_192;
 const RECENT_LOSS: Duration = Duration::from_secs(60);
 /// How soon a tick that can't run now is tried again.
 const TICK_RETRY: Duration = Duration::from_millis(100);
+/// The delay of the tick after an event that has panicked, if the vnode has never asked for one.
+const TICK_AFTER_PANIC: Duration = Duration::from_secs(1);
 
 /// A request for one slot, whose bit is set in its header.
 pub(crate) struct SlotRequest {
@@ -56,11 +61,30 @@ pub(super) struct Answer {
 enum Operation {
     Command(MessageKind),
     State(StateRequest),
+    /// A comparison of this partition.
+    Sync(Partition, SyncRequest),
+}
+
+impl Operation {
+    fn is_write(&self) -> bool {
+        match self {
+            Self::Command(kind) => kind.is_write,
+            Self::State(request) => matches!(request, StateRequest::Merge { .. }),
+            Self::Sync(_, request) => matches!(request, SyncRequest::Repair { .. }),
+        }
+    }
 }
 
 impl Slot {
-    /// Tells the slot's copies of a write. One that names no keys may have changed any.
+    /// Tells the slot's copies and its hash tree of a write. One that names no keys may have changed any.
     fn touch(&mut self, keys: Option<&[Bytes]>) {
+        if let Some(vnode) = &mut self.vnode {
+            match keys {
+                Some(keys) => keys.iter().for_each(|key| vnode.tree.invalidate(key)),
+                None => vnode.tree = HashTree::default(),
+            }
+        }
+
         let Some(keys) = keys else {
             self.holds_unkeyed_writes |= self.outgoing.take().is_some();
             self.split = None;
@@ -73,7 +97,14 @@ impl Slot {
         }
     }
 
-    fn opened(&mut self) -> Result<&mut SlotVnode, Failure> {
+    pub(super) fn merge(&mut self, StateEntry { key, value, .. }: StateEntry) -> Result<(), Failure> {
+        let Some(value) = value else { return Ok(()) };
+        let key = Bytes::from(key);
+        self.touch(Some(std::slice::from_ref(&key)));
+        self.opened()?.merge(&key, &value)
+    }
+
+    pub(super) fn opened(&mut self) -> Result<&mut SlotVnode, Failure> {
         let failure = || self.failure.clone().unwrap_or_else(|| Failure::new(FailureCode::NotReady));
         self.vnode.as_mut().ok_or_else(failure)
     }
@@ -132,6 +163,7 @@ impl StateLane {
 
         let operation = match (head.message, self.host.of().messages.get(&head.message)) {
             (core_message::STATE, _) => Operation::State(decode(body.clone())?),
+            (core_message::STATE_SYNC, _) => Operation::Sync(partition, decode(body.clone())?),
             (_, Some(kind)) => Operation::Command(*kind),
             (_, None) => return Err(Failure::new(FailureCode::Unsupported)),
         };
@@ -140,8 +172,7 @@ impl StateLane {
             return Err(Failure::because(FailureCode::BadRequest, "only owners run commands"));
         }
 
-        let is_write = is_merge || matches!(operation, Operation::Command(kind) if kind.is_write);
-        if is_write
+        if operation.is_write()
             && head.flags & flags::FREES_STATE == 0
             && (head.slots == 0 || self.host.kind.is_durable())
         {
@@ -170,10 +201,10 @@ impl StateLane {
         let slot = self.slots.get_mut(&id).expect("it covers the slot");
         slot.opened()?;
 
-        let (is_write, is_whole) = match operation {
-            Operation::Command(kind) => (kind.is_write, kind.is_for_partition),
-            Operation::State(StateRequest::Scan { .. }) => (false, true),
-            Operation::State(request) => (matches!(request, StateRequest::Merge { .. }), false),
+        let is_whole = match operation {
+            Operation::Command(kind) => kind.is_for_partition,
+            Operation::State(request) => matches!(request, StateRequest::Scan { .. }),
+            Operation::Sync(..) => false,
         };
         let is_refill =
             matches!(operation, Operation::State(StateRequest::Scan { .. } | StateRequest::Merge { .. }));
@@ -186,7 +217,13 @@ impl StateLane {
             _ => return Err(not_ready("the vnode does not have its state yet")),
         }
 
-        let Some(outgoing) = slot.outgoing.as_mut().filter(|_| is_write) else { return Ok(Some(id)) };
+        if !operation.is_write() {
+            return Ok(Some(id));
+        }
+        if slot.split.as_ref().is_some_and(|split| split.copy.holds_back(key)) {
+            return Ok(None);
+        }
+        let Some(outgoing) = &mut slot.outgoing else { return Ok(Some(id)) };
         if now >= outgoing.pulled_at + REVIEW_AFTER {
             outgoing.copy.stop_throttling();
         }
@@ -208,6 +245,7 @@ impl StateLane {
                 })
             }
             Operation::State(wanted) => self.state_request(id, wanted, &request.key),
+            Operation::Sync(partition, wanted) => self.sync_request(id, partition, wanted),
         };
         self.answers.push(Answer { slot: id, message, deadline, outcome, effects, reply });
     }
@@ -254,15 +292,15 @@ impl StateLane {
         }
 
         vnode.is_unflushed = true;
-        let Ok(outcome) = ran else {
-            // The vnode keeps what the handler has changed before its panic.
-            slot.touch(None);
-            return Err(Failure::because(FailureCode::Panicked, "the handler has panicked"));
-        };
         let mut keys = effects.as_mut().and_then(|effects| effects.touched.take());
         if !kind.is_for_partition {
             keys.get_or_insert_default().push(key);
         }
+        let Ok(outcome) = ran else {
+            // The vnode keeps what the handler has changed. If that restarted its copy, one bad client could keep it from moving.
+            slot.touch(keys.as_deref());
+            return Err(Failure::because(FailureCode::Panicked, "the handler has panicked"));
+        };
 
         let is_replicated = host.kind.is_replicated();
         if let Some(audit) = audit.filter(|_| keys.is_some() || is_replicated)
@@ -289,12 +327,7 @@ impl StateLane {
             }
             StateRequest::Get => Ok(slot.opened()?.get(key)?.value.encode()),
             StateRequest::Merge { entries } => {
-                for StateEntry { key, value, .. } in entries {
-                    let Some(value) = value else { continue };
-                    let key = Bytes::from(key);
-                    slot.touch(Some(std::slice::from_ref(&key)));
-                    slot.opened()?.merge(&key, &value)?;
-                }
+                entries.into_iter().try_for_each(|entry| slot.merge(entry))?;
                 Ok(Bytes::new())
             }
             StateRequest::Pull { .. } => unreachable!("a pull needs no serving slot"),
@@ -362,14 +395,27 @@ impl StateLane {
         let actor = vnode.actor;
         let told = host.context.tell((host.service, id.partition), vnode.handlers(), Some(actor), event);
         vnode.is_unflushed = true;
-        // A panic is logged, and the vnode keeps its state.
-        let mut effects = told.unwrap_or_default().unwrap_or_default();
+        let audit = audit.filter(|_| told.is_ok());
+        // A panic is logged, and the vnode keeps its state. Only an event can ask for the next tick, so it gets another.
+        let mut effects = told.unwrap_or_else(|mut effects| {
+            effects.tick_in.get_or_insert(slot.tick_delay.unwrap_or(TICK_AFTER_PANIC));
+            effects
+        });
+
+        let vnode = slot.opened()?;
         if let Some((audit, keys)) = audit.zip(effects.touched.as_ref())
             && let Some(finding) = audit.finding(vnode, keys, true)
         {
             panic!("the event {event:?} of `{}` {finding}", host.of().name);
         }
 
+        if event == VnodeEvent::Tick && host.kind.is_replicated() {
+            // Without a further tick, the keys would never be forgotten.
+            match effects.tick_in {
+                Some(_) => slot.ticked.record(effects.touched.as_deref().unwrap_or_default()),
+                None => slot.ticked = TickedKeys::default(),
+            }
+        }
         slot.touch(effects.touched.as_deref());
         self.flush(id)?;
         self.carry_out(id, None, &mut effects);
@@ -378,6 +424,7 @@ impl StateLane {
 
     fn carry_out(&mut self, id: SlotId, message: Option<u16>, effects: &mut Effects) {
         if let Some(delay) = effects.tick_in {
+            self.slots.entry(id).and_modify(|slot| slot.tick_delay = Some(delay));
             self.timers.set(Timer::Tick(id), self.host.env().now() + delay);
         }
         self.host.context.spawn_work((self.host.service, message), effects);

@@ -1,12 +1,19 @@
-//! The messages about a vnode's own state, which travel as [`STATE`](crate::vnode::master::core_message::STATE).
+//! The messages about a vnode's own state, which travel as [`STATE`] and [`STATE_SYNC`].
 
-use crate::reply::{Failure, FailureCode};
+use crate::{
+    reply::{Failure, FailureCode},
+    vnode::{
+        MessageSchema,
+        master::core_message::{STATE, STATE_SYNC},
+    },
+};
 use bytes::Bytes;
 use rondel_proto::{
     Msg, Schema, Wire,
     id::{Position, Ver},
     schema, wire,
 };
+use twox_hash::XxHash3_64;
 
 /// One key of a vnode's state.
 #[wire(crate = rondel_proto, released = none)]
@@ -78,11 +85,81 @@ pub(crate) struct ReplicatedReply {
     pub(crate) entries: Vec<StateEntry>,
 }
 
-/// Returns the shape hash of the messages of a service whose values have the shape `value`.
-pub(crate) fn shape(value: u64) -> u64 {
-    [StateRequest::SHAPE, CopyPage::SHAPE, ScanPage::SHAPE, ReplicatedReply::SHAPE]
-        .into_iter()
-        .fold(value, schema::mix)
+/// A request by which the replicas of a partition compare a range of keys.
+#[wire(crate = rondel_proto, released = none)]
+pub(crate) enum SyncRequest {
+    /// Returns a [`RangeSum`].
+    Sum { range: KeyRange },
+    /// Returns the [`RangeParts`].
+    Divide { range: KeyRange },
+    /// Returns a [`ScanPage`] of the entries that have other digests than the `known` ones, which ascend.
+    Missing { range: KeyRange, known: Vec<u64> },
+    /// As [`StateRequest::Merge`], without the keys that a tick has just removed.
+    Repair { entries: Vec<StateEntry> },
+}
+
+/// The keys from `from` on, and before `to`.
+#[wire(crate = rondel_proto, released = none)]
+#[derive(Default, PartialEq, Eq)]
+pub(crate) struct KeyRange {
+    pub(crate) from: Vec<u8>,
+    pub(crate) to: Option<Vec<u8>>,
+}
+
+/// The sum of the digests in the first part of a range.
+#[wire(crate = rondel_proto, released = none)]
+#[derive(PartialEq, Eq)]
+pub(crate) struct RangeSum {
+    pub(crate) sum: u64,
+    /// The key at which the rest begins.
+    pub(crate) next: Option<Vec<u8>>,
+}
+
+#[wire(crate = rondel_proto, released = none)]
+pub(crate) enum RangeParts {
+    /// The keys that divide a large range, in ascending order.
+    Cuts { keys: Vec<Vec<u8>> },
+    /// The digests of a small range, in ascending order.
+    Digests { known: Vec<u64> },
+}
+
+impl KeyRange {
+    pub(crate) fn of_prefix(prefix: &[u8]) -> Self {
+        let last = prefix.iter().rposition(|byte| *byte < u8::MAX);
+        Self { from: prefix.to_vec(), to: last.map(|last| [&prefix[..last], &[prefix[last] + 1]].concat()) }
+    }
+
+    pub(crate) fn ends_after(&self, key: &[u8]) -> bool {
+        self.to.as_deref().is_none_or(|to| key < to)
+    }
+}
+
+impl StateEntry {
+    /// Hashes the key and the encoded value. Nodes compare the results, so the function must not change.
+    pub(crate) fn digest(&self) -> u64 {
+        let value = self.value.as_deref();
+        value.map_or(0, |value| XxHash3_64::oneshot_with_seed(XxHash3_64::oneshot(&self.key), value))
+    }
+}
+
+/// Returns the messages of a service whose values have the shape `value`.
+pub(crate) fn schemas(value: u64) -> [MessageSchema; 2] {
+    let describe = |id, name, shapes: [u64; 4]| {
+        let shape = shapes.into_iter().fold(value, schema::mix);
+        MessageSchema { id, name, shape, released: shape }
+    };
+    [
+        describe(
+            STATE,
+            "state",
+            [StateRequest::SHAPE, CopyPage::SHAPE, ScanPage::SHAPE, ReplicatedReply::SHAPE],
+        ),
+        describe(
+            STATE_SYNC,
+            "state-sync",
+            [SyncRequest::SHAPE, RangeSum::SHAPE, RangeParts::SHAPE, ScanPage::SHAPE],
+        ),
+    ]
 }
 
 pub(crate) fn decode<T: Wire>(body: Bytes) -> Result<T, Failure> {

@@ -10,6 +10,7 @@ mod audit;
 mod commands;
 mod copy;
 mod files;
+mod hash_tree;
 mod hints;
 mod lane;
 pub mod message;
@@ -17,9 +18,11 @@ mod moves;
 mod role;
 mod slots;
 mod state;
+mod sync;
 mod vnode;
 mod witness;
 
+pub use audit::check_callbacks;
 pub(crate) use commands::SlotRequest;
 pub(crate) use hints::{HintCounts, decode_hint};
 pub(crate) use lane::{LaneJob, LaneOp};
@@ -65,6 +68,8 @@ pub struct LaneStatus {
     pub(crate) hints: HintCounts,
     /// Notified when a slot has begun to wait for a refill.
     pub(crate) refill_due: Notify,
+    /// Notified at each round of anti-entropy.
+    pub(crate) comparison_due: Notify,
     /// How often the node has found that its disk may lack acknowledged writes.
     doubts: AtomicU64,
     /// Whether an earlier run has written the service's files.

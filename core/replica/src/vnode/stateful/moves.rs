@@ -168,6 +168,8 @@ impl StateLane {
     /// Copies one page of the slot that is being split, between two batches of commands.
     pub(super) async fn continue_split(&mut self) {
         let Some(id) = self.splitting else { return };
+        // Each page lets further throttled writes pass.
+        self.is_release_due = true;
         if let Err(failure) = self.split_page(id).await {
             tracing::warn!(slot = %id, %failure, "cannot split a vnode");
             self.slots.entry(id).and_modify(|slot| slot.split = None);

@@ -6,6 +6,7 @@ use super::{
     message::UntoldLoss,
     moves::{Outgoing, Split},
     role::{Role, SlotId, SlotRecord, Transition, holder},
+    sync::TickedKeys,
     vnode::SlotVnode,
 };
 use crate::{
@@ -49,6 +50,9 @@ pub(super) struct Slot {
     pub(super) split: Option<Split>,
     /// A write that named no keys has restarted this move's copy, so further ones wait.
     pub(super) holds_unkeyed_writes: bool,
+    pub(super) ticked: TickedKeys,
+    /// The delay that the vnode has last asked for.
+    pub(super) tick_delay: Option<Duration>,
     seals: u32,
     sealed_until: Option<Instant>,
 }
@@ -68,6 +72,8 @@ impl Slot {
             incoming: None,
             split: None,
             holds_unkeyed_writes: false,
+            ticked: TickedKeys::default(),
+            tick_delay: None,
             seals: 0,
             sealed_until: None,
         }

@@ -1,6 +1,6 @@
 //! The interface of a vnode that owns its state, and its type-erased form.
 
-use super::message::StateEntry;
+use super::message::{KeyRange, StateEntry};
 use crate::{
     limits::ITEM_BYTES_MAX,
     mergeable::Mergeable,
@@ -66,12 +66,13 @@ pub struct ExportPage<V> {
 
 #[derive(Default)]
 pub(crate) struct RawPage {
-    from: Vec<u8>,
-    /// Only the entry of `from` is wanted.
-    is_lookup: bool,
+    range: KeyRange,
+    entries_max: usize,
     pub(super) entries: Vec<StateEntry>,
     bytes: usize,
-    pub(super) is_full: bool,
+    is_full: bool,
+    /// Whether the page has reached a limit, so that the range may have further entries.
+    pub(super) is_cut_short: bool,
     pub(super) error: Option<String>,
 }
 
@@ -94,8 +95,8 @@ impl<V> fmt::Debug for ExportPage<V> {
 }
 
 impl RawPage {
-    pub(super) fn new(from: &[u8], is_lookup: bool) -> Self {
-        Self { from: from.to_vec(), is_lookup, ..Self::default() }
+    pub(super) fn new(range: KeyRange, entries_max: usize) -> Self {
+        Self { range, entries_max, ..Self::default() }
     }
 
     fn push(&mut self, key: &[u8], encode: &dyn Fn() -> Bytes) -> bool {
@@ -103,11 +104,11 @@ impl RawPage {
             return false;
         }
         let shown = key.escape_ascii();
-        if self.entries.last().map_or(*key < *self.from, |last| *key <= *last.key) {
+        if self.entries.last().map_or(*key < *self.range.from, |last| *key <= *last.key) {
             return self
                 .fail(format!("the key `{shown}` is out of order: begin at `from`, and ascend by bytes"));
         }
-        if self.is_lookup && key != self.from {
+        if !self.range.ends_after(key) {
             self.is_full = true;
             return false;
         }
@@ -121,7 +122,8 @@ impl RawPage {
         self.bytes += key.len() + value.len();
         self.entries.push(StateEntry { position: Position(0), key: key.to_vec(), value: Some(value.into()) });
 
-        self.is_full = self.is_lookup || self.bytes >= PAGE_BYTES || self.entries.len() >= PAGE_ENTRIES;
+        self.is_cut_short = self.bytes >= PAGE_BYTES || self.entries.len() >= self.entries_max;
+        self.is_full = self.is_cut_short;
         !self.is_full
     }
 
@@ -232,7 +234,7 @@ impl<V: Handoff> StatefulVnode for Typed<V> {
     }
 
     fn export(&self, raw: RawPage) -> Result<RawPage, BoxError> {
-        let from = raw.from.clone();
+        let from = raw.range.from.clone();
         let mut page = ExportPage { raw, of: PhantomData };
         self.inner.vnode.export(&from, &mut page)?;
         Ok(page.raw)

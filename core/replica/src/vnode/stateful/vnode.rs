@@ -2,9 +2,10 @@
 
 use super::{
     files::ServiceFiles,
-    message::{ScanPage, StateEntry},
+    hash_tree::{HashTree, LEAF_ENTRIES_MAX},
+    message::{KeyRange, RangeSum, ScanPage, StateEntry},
     role::SlotId,
-    state::{RawPage, StateKind, StatefulVnode},
+    state::{PAGE_ENTRIES, RawPage, StateKind, StatefulVnode},
 };
 use crate::{
     env::{Callback, Env},
@@ -38,6 +39,7 @@ pub(super) struct SlotVnode {
     /// `None` only while it is dropped.
     inner: Option<Box<dyn StatefulVnode>>,
     pub(super) is_unflushed: bool,
+    pub(super) tree: HashTree,
 }
 
 impl Host {
@@ -92,7 +94,14 @@ impl Host {
         let open = || (self.kind.open)(&*self.of().config, id.partition, &directory);
         let inner = self.call(&self.env().callback(self.of().name, "open"), "open", open)?;
         let actor = self.context.dots.new_actor();
-        Ok(SlotVnode { host: self.clone(), id, actor, inner: Some(inner), is_unflushed: false })
+        Ok(SlotVnode {
+            host: self.clone(),
+            id,
+            actor,
+            inner: Some(inner),
+            is_unflushed: false,
+            tree: HashTree::default(),
+        })
     }
 
     /// Removes a slot's files. Its vnode must be closed.
@@ -142,23 +151,37 @@ impl SlotVnode {
 
     /// Returns the page of entries that begins at the key `from`.
     pub(super) fn scan(&self, from: &[u8]) -> Result<ScanPage, Failure> {
-        let RawPage { mut entries, is_full, .. } = self.export(RawPage::new(from, false))?;
+        self.scan_range(KeyRange { from: from.to_vec(), to: None }, PAGE_ENTRIES)
+    }
+
+    /// Returns the first page of a range.
+    pub(super) fn scan_range(&self, range: KeyRange, entries_max: usize) -> Result<ScanPage, Failure> {
+        let RawPage { mut entries, is_cut_short, .. } = self.export(RawPage::new(range, entries_max))?;
         for entry in &mut entries {
             entry.position = self.position_of(&entry.key);
         }
 
-        let next = entries.last().filter(|_| is_full).map(|last| [&last.key[..], &[0]].concat());
+        let next = entries.last().filter(|_| is_cut_short).map(|last| [&last.key[..], &[0]].concat());
         Ok(ScanPage { entries, next, is_whole: true, has_just_lost: false })
     }
 
+    pub(super) fn sum(&mut self, range: &KeyRange) -> Result<RangeSum, Failure> {
+        let mut tree = std::mem::take(&mut self.tree);
+        let sum = tree.sum(range, |leaf| self.scan_range(leaf, LEAF_ENTRIES_MAX));
+        self.tree = tree;
+        sum
+    }
+
     pub(super) fn get(&self, key: &[u8]) -> Result<StateEntry, Failure> {
-        let value = self.export(RawPage::new(key, true))?.entries.pop().and_then(|entry| entry.value);
+        let range = KeyRange { from: key.to_vec(), to: Some([key, &[0]].concat()) };
+        let value = self.export(RawPage::new(range, 1))?.entries.pop().and_then(|entry| entry.value);
         Ok(StateEntry { position: self.position_of(key), key: key.to_vec(), value })
     }
 
     pub(super) fn import(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), Failure> {
         let host = self.host.clone();
         self.is_unflushed = true;
+        self.tree.invalidate(key);
         host.call(&host.import, "import", || self.inner_mut().import(key, value))
     }
 

@@ -173,12 +173,6 @@ impl KeyRecord {
             && self.resumed_at.is_none_or(|time| time <= began && self.horizon(began, freshness).is_some())
     }
 
-    /// Returns when the last put of one of `versions` began, or zero if all are older than the checkpoint.
-    pub(super) fn last_put_at(&self, versions: &Versions) -> Duration {
-        let puts = self.possible_writes().filter(|it| it.version.is_some_and(|it| versions.contains(&it)));
-        puts.map(|put| put.read_at).max().unwrap_or_default()
-    }
-
     /// Checks that the condition of a put may have been false: the key had a value, or had changed `since` it was read.
     pub(super) fn check_refusal(
         &self,

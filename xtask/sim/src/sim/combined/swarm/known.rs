@@ -94,15 +94,6 @@ pub(super) static KNOWN_FAILURES: &[KnownFailure] = &[
             )
         },
     },
-    // Vnodes have no anti-entropy, so a replica that has missed a write and its hint stays behind.
-    KnownFailure {
-        name: "vnode-replicas-stay-different",
-        symptoms: &["the vnodes of group"],
-        has_cause: |run, it| {
-            let faults = [Disturbance::Outage, Disturbance::Pause];
-            faults.into_iter().any(|fault| run.was_disturbed(fault, it.since..=run.control.elapsed()))
-        },
-    },
 ];
 
 impl Site {

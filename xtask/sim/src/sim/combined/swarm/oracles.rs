@@ -8,13 +8,12 @@
 
 use super::{
     data::DataKind,
-    known::Evidence,
     operator::{Operator, elements},
 };
 use crate::sim::combined::{
     convergence::UNREADABLE,
     site::{CheckResult, eventually, failed, poll_until_ok},
-    workloads::{KEYS, groups},
+    workloads::KEYS,
 };
 use rondel_admin::api::repair::Repairs;
 use rondel_core::testing::TestCluster;
@@ -152,18 +151,9 @@ impl Operator<'_> {
         self.judged(Oracle::VnodeRedundancy);
         for key in 0..KEYS {
             let disputed = self.site.run.groups.disputed(key);
-            if disputed.is_empty() {
-                continue;
+            if !disputed.is_empty() {
+                return Err(format!("the vnodes of group {key} stay different in the members {disputed:?}"));
             }
-
-            let since = self.site.ledger().keys.get(&(groups::NAME, key)).map(|it| it.last_put_at(&disputed));
-            let evidence = Evidence { bucket: groups::NAME, key, since: since.unwrap_or_default() };
-            let violation = format!("the vnodes of group {key} stay different in the members {disputed:?}");
-            self.site.excuse_if_known(violation, evidence)?;
-
-            // The checkpoint then writes the group to all its owners.
-            let mut ledger = self.site.ledger();
-            ledger.keys.entry((groups::NAME, key)).and_modify(|record| record.is_suspended = true);
         }
         Ok(())
     }
