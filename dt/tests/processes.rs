@@ -3,7 +3,7 @@
 //! `cargo test -p rondel-dt` builds the example first. `--test processes` does not rebuild it.
 
 use rondel_core::env::Env;
-use std::{path::Path, time::Duration};
+use std::time::Duration;
 use tokio::process::Command;
 
 /// A timeout long enough for a machine that runs other tests at the same time.
@@ -12,7 +12,8 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 #[tokio::test]
 async fn a_round_counts_once_however_often_it_is_reported() {
     let test = std::env::current_exe().unwrap();
-    let example = test.parent().and_then(Path::parent).unwrap().join("examples").join("leaderboard");
+    // The test is in `PROFILE/build/PACKAGE/HASH/out`.
+    let example = test.ancestors().nth(5).unwrap().join("examples").join("leaderboard");
     assert!(
         example.exists(),
         "{} is not built: run `cargo test -p rondel-dt`, without `--test`",

@@ -4,12 +4,7 @@
 
 use rondel_core::env::Env;
 use serde_json::Value;
-use std::{
-    fs::File,
-    future::Future,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{fs::File, future::Future, path::PathBuf, time::Duration};
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -46,7 +41,8 @@ pub(crate) struct Status {
 
 pub(crate) fn built(example: &str) -> PathBuf {
     let test = std::env::current_exe().unwrap();
-    let built = test.parent().and_then(Path::parent).unwrap().join("examples").join(example);
+    // The test is in `PROFILE/build/PACKAGE/HASH/out`.
+    let built = test.ancestors().nth(5).unwrap().join("examples").join(example);
     assert!(
         built.exists(),
         "{} is not built: run `cargo test -p rondel-app`, without `--test`",
