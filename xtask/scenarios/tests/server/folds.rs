@@ -216,7 +216,8 @@ fn an_unordered_fold_returns_each_object_once_when_it_is_resumed_or_a_node_dies(
 
         let (expected, _) = node.fold(request()).await.unwrap();
         let (scanned, gets) = node.fold(unordered()).await.unwrap();
-        assert_eq!(gets, 1);
+        // Only the large object needs gets: one finds that it is large, and one reads it when it is next.
+        assert_eq!(gets, 2);
         assert!(scanned != expected && sorted(scanned.clone()) == expected);
 
         let mut parts = Box::pin(node.pb.objects(&who, unordered()));
