@@ -109,7 +109,8 @@ pub fn check_handoff<V: Handoff, W, R: PartialEq + Debug>(
 /// a `flush` that saves nothing.
 async fn check_copies<V: Handoff>(cluster: &TestCluster) -> Result<(), BoxError> {
     let node = cluster.node(0).await;
-    let (shared, service) = (node.shared(), node.service::<V>().index);
+    let shared = node.shared();
+    let service = node.service::<V>().index;
     let topology = shared.topology_for_requests()?;
 
     for partition in node.partitions() {

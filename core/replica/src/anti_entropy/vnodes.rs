@@ -132,7 +132,8 @@ async fn round(
                 if failure.code == FailureCode::Expired {
                     skipped.insert(node);
                 }
-                let (index, name) = (partition.index(), topology.name_of(failed));
+                let index = partition.index();
+                let name = topology.name_of(failed);
                 outcome =
                     Err(format!("cannot compare partition {index} of `{}` on {name}: {failure}", of.name));
             }

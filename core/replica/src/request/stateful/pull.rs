@@ -136,7 +136,8 @@ impl ReplicaSet<'_> {
             return merge_into(shared, (service, target.slot), &entries, deadline).await.map(drop);
         }
 
-        let (count, bytes) = (entries.len() as u64, bytes_of(&entries) as u64);
+        let count = entries.len() as u64;
+        let bytes = bytes_of(&entries) as u64;
         let repair = self.request(target, &SyncRequest::Repair { entries });
         shared.ask(target.node, service, repair).await.map_err(|failure| (target.node, failure))?;
 

@@ -157,8 +157,10 @@ fn repair(
         return;
     }
 
-    let (shared, topology) = (shared.clone(), topology.clone());
-    let (service, position) = (plan.service, plan.at.position);
+    let shared = shared.clone();
+    let topology = topology.clone();
+    let service = plan.service;
+    let position = plan.at.position;
     shared.env.clone().spawn("read-repair", async move {
         let purpose = PullPurpose::Command(shared.env.now() + PATIENCE);
         let replicas = ReplicaSet { shared: &shared, topology: &topology, service, position, purpose };
