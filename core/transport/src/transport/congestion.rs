@@ -13,7 +13,10 @@ use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicC
 use quinn_proto::RttEstimator;
 use std::{
     any::Any,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -29,13 +32,25 @@ pub(super) struct FlooredCubic {
 impl ControllerFactory for FlooredCubic {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
         let cubic = Arc::clone(&self.cubic).build(now, current_mtu);
-        Box::new(Floored { floor_bytes: self.floor_bytes, has_queue: false, cubic })
+        Box::new(Floored {
+            floor_bytes: self.floor_bytes,
+            has_queue: false,
+            acked_packets: Arc::default(),
+            cubic,
+        })
     }
+}
+
+/// Returns the count of acknowledged packets on a dialled connection. An accepted one may migrate, and then has a new controller.
+pub(super) fn acked_packets(connection: &quinn::Connection) -> Option<Arc<AtomicU64>> {
+    let controller = connection.side().is_client().then(|| connection.congestion_state())?;
+    Some(controller.into_any().downcast::<Floored>().ok()?.acked_packets)
 }
 
 struct Floored {
     floor_bytes: u64,
     has_queue: bool,
+    acked_packets: Arc<AtomicU64>,
     cubic: Box<dyn Controller>,
 }
 
@@ -46,6 +61,7 @@ impl Controller for Floored {
 
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
         self.has_queue = rtt.get() >= rtt.min() + QUEUEING_DELAY;
+        self.acked_packets.fetch_add(1, Relaxed);
         self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
     }
 
@@ -78,7 +94,7 @@ impl Controller for Floored {
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
-        Box::new(Self { cubic: self.cubic.clone_box(), ..*self })
+        Box::new(Self { cubic: self.cubic.clone_box(), acked_packets: self.acked_packets.clone(), ..*self })
     }
 
     fn initial_window(&self) -> u64 {

@@ -81,6 +81,11 @@ impl PathHistory {
         }
     }
 
+    /// Whether the last minute before the current connection has had a cut, its repair, and another cut.
+    pub(super) fn has_flapped(&self) -> bool {
+        self.reconnects.len() >= 3
+    }
+
     /// Returns whether an MTU probe is due, and if so records its start.
     pub(super) fn begin_mtu_probe(&mut self, now: Instant) -> bool {
         let is_due = self.mtu_probed_at.is_none_or(|at| now >= at + MTU_PROBE_INTERVAL);

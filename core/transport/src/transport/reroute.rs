@@ -10,14 +10,17 @@ use super::{
     mtu_probe,
     peers::Remote,
     shared::Shared,
+    udp::UdpFlow,
 };
-use std::{sync::Arc, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 
 /// The age of a tunnel at its first probe of the direct path. A few lost datagrams suffice to open one, so it comes early.
 const FIRST_PROBE_AFTER: Duration = Duration::from_secs(1);
 /// The pause between later probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
-/// The consecutive successes that a path needs after a failed probe, so that a flapping link stays bypassed.
+/// The pause between the cheap tests of whether a cut path is back.
+const LISTEN_INTERVAL: Duration = Duration::from_secs(1);
+/// The consecutive successes that a flapping path needs after a failed probe, so that it stays bypassed.
 const PROBE_SUCCESSES: u32 = 3;
 /// How often a replaced link is checked for unanswered requests.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(100);
@@ -70,13 +73,15 @@ pub(super) async fn supervise(shared: &Arc<Shared>, remote: &Arc<Remote>, link: 
 async fn direct_path_restored(shared: &Arc<Shared>, remote: &Arc<Remote>) {
     shared.env.sleep(FIRST_PROBE_AFTER).await;
 
+    let has_flapped = remote.history().has_flapped();
     let mut successes_needed = 1;
+    let mut was_answered = false;
     loop {
         let probe = Box::pin(dial::connect(shared, remote.target(), Detours::FreshPort));
         if probe.await.is_ok() {
             successes_needed -= 1;
         } else {
-            successes_needed = PROBE_SUCCESSES;
+            successes_needed = if has_flapped { PROBE_SUCCESSES } else { 1 };
             mtu_probe::start(shared, remote);
         }
 
@@ -84,9 +89,26 @@ async fn direct_path_restored(shared: &Arc<Shared>, remote: &Arc<Remote>) {
             return;
         }
 
-        // A cut may have moved to another link, whose only way round is this path.
-        if shared.env.timeout(PROBE_INTERVAL, remote.needed_as_relay.notified()).await.is_ok() {
-            successes_needed = 1;
+        // Until a repaired link is direct again, a failure of its relay takes two peers from this node. But a path that
+        // answers and still fails the probe must not get a handshake every second.
+        let listens = !has_flapped && !mem::take(&mut was_answered);
+        tokio::select! {
+            biased;
+            // A cut may have moved to another link, whose only way round is this path.
+            () = remote.needed_as_relay.notified() => successes_needed = 1,
+            () = until_listening(shared, remote), if listens => was_answered = true,
+            () = shared.env.sleep(PROBE_INTERVAL) => {}
+        }
+    }
+}
+
+async fn until_listening(shared: &Shared, remote: &Remote) {
+    loop {
+        shared.env.sleep(LISTEN_INTERVAL * shared.env.lag().slowdown()).await;
+        if let Ok(flow) = UdpFlow::open(shared, remote.target().addr)
+            && mtu_probe::is_listening(&shared.env, &flow).await
+        {
+            return;
         }
     }
 }

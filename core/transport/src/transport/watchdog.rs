@@ -9,7 +9,7 @@
 //! A ping is an empty QUIC datagram, which flow control can't block. Earlier releases accept no datagrams. Their
 //! connections have QUIC's keep-alive and idle timeout, and are not sampled.
 
-use super::{TransportConfig, close, quic::MTU_MIN};
+use super::{TransportConfig, close, congestion, quic::MTU_MIN};
 use crate::env::Env;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -18,7 +18,7 @@ use std::{
     mem,
     sync::{
         Arc, Weak,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -77,6 +77,7 @@ impl Watchdog {
         Arc::new(Progress {
             watchdog: self.clone(),
             connection: connection.clone(),
+            acked_packets: congestion::acked_packets(connection),
             has_requests: Box::new(has_requests),
             has_keep_alive: !allows_silence(connection),
             is_sampled: AtomicBool::new(false),
@@ -108,6 +109,8 @@ impl Watchdog {
 pub(super) struct Progress {
     watchdog: Arc<Watchdog>,
     connection: Connection,
+    /// A peer that receives nothing still repeats its old acknowledgements, so their frames prove no progress.
+    acked_packets: Option<Arc<AtomicU64>>,
     has_requests: Box<dyn Fn() -> bool + Send + Sync>,
     /// QUIC itself detects the loss of this connection.
     has_keep_alive: bool,
@@ -158,7 +161,7 @@ impl LossWindow {
 struct Counts {
     /// Frames sent that the peer must acknowledge, including the probes for lost ones.
     sent: u64,
-    /// Acknowledgements received.
+    /// Packets that the peer has acknowledged, or else frames of acknowledgements.
     acks: u64,
     packets: PacketCounts,
     sent_bytes: u64,
@@ -314,7 +317,10 @@ impl Progress {
         let sent = stats.frame_tx;
         Counts {
             sent: sent.stream + sent.ping + sent.immediate_ack + sent.datagram,
-            acks: stats.frame_rx.acks,
+            acks: self
+                .acked_packets
+                .as_ref()
+                .map_or(stats.frame_rx.acks, |acked| acked.load(Ordering::Relaxed)),
             packets: PacketCounts { sent: stats.path.sent_packets, lost: stats.path.lost_packets },
             sent_bytes: stats.udp_tx.bytes,
             lost_bytes: stats.path.lost_bytes,

@@ -110,6 +110,55 @@ fn a_cut_link_is_bypassed_before_the_idle_timeout_and_used_again_without_a_failu
 }
 
 #[test]
+fn a_cut_direction_is_bypassed_although_the_peer_repeats_its_acknowledgements() {
+    let sim = Sim::new(1);
+    let mut nodes = cluster(&sim, 3);
+    sim.run_until(async {
+        let mut held = Vec::new();
+        for _ in 0..40 {
+            drop(nodes[0].send(nodes[2].at.node, head(HOLD), ""));
+            held.push(nodes[2].held().await);
+        }
+
+        // Each reply arrives with an acknowledgement of what node 0 has sent before the cut.
+        sim.net().cut(0, 2);
+        for reply in held {
+            reply.send(Ok(Bytes::new()));
+            drop(nodes[0].send(nodes[2].at.node, head(ECHO), ""));
+            sim.sleep(SECOND * 3 / 40).await;
+        }
+        assert_eq!(path(&nodes[0], &nodes[2]).route, Some(Route::Relayed(nodes[1].at.node)));
+    });
+}
+
+#[test]
+fn a_repaired_link_is_soon_direct_again_unless_it_flaps() {
+    for cut_for in [4, 5, 6, 7, 8, 20] {
+        let sim = Sim::new(cut_for.into());
+        let nodes = cluster(&sim, 3);
+        let route_after = async |seconds: u32| {
+            for _ in 0..seconds {
+                drop(nodes[0].send(nodes[2].at.node, head(ECHO), ""));
+                sim.sleep(SECOND).await;
+            }
+            path(&nodes[0], &nodes[2]).route
+        };
+        let relayed = Some(Route::Relayed(nodes[1].at.node));
+
+        sim.run_until(async {
+            assert_eq!(route_after(1).await, Some(Route::Direct));
+            for route_after_repair in [Some(Route::Direct), relayed] {
+                sim.net().isolate(0, [2]);
+                assert_eq!(route_after(cut_for + 2).await, relayed);
+                sim.net().heal();
+                assert_eq!(route_after(4).await, route_after_repair, "after a cut of {cut_for} s");
+            }
+            assert_eq!(route_after(40).await, Some(Route::Direct));
+        });
+    }
+}
+
+#[test]
 fn a_tunnel_connects_across_continents() {
     let sim = Sim::new(1);
     let one_way = Duration::from_millis(150);
