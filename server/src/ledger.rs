@@ -47,6 +47,8 @@ struct Lines {
     /// The hashes of all lines of the month, and the size of those lines.
     known: FxHashSet<u64>,
     bytes: usize,
+    /// The new lines of buckets in which no request has met any data.
+    only_missed: FxHashSet<Of>,
 }
 
 /// The ledger of a node. Cheap to clone.
@@ -92,24 +94,35 @@ impl Ledger {
         });
     }
 
-    /// Adds traffic to a line.
-    pub(crate) fn add(&self, of: Of, asked: Traffic) {
+    /// Adds traffic to a line. A miss is a request that has neither found nor stored anything.
+    pub(crate) fn add(&self, of: Of, asked: Traffic, is_miss: bool) {
         if self.0.book.get().is_none() {
             return;
         }
-        self.0.lines.lock().add(of, asked);
+        self.0.lines.lock().add(of, asked, is_miss);
     }
 
     /// Flushes all traffic so far.
     pub(crate) async fn write(&self) {
         let Some(book) = self.0.book.get() else { return };
         let _writing = self.0.writing.lock().await;
-        let (month, lines) = self.0.lines.lock().take(Month::at(book.env.unix_ms()).0);
+
+        let missed: Vec<Of> = self.0.lines.lock().only_missed.iter().cloned().collect();
+        let targets: Vec<Target> = missed.iter().map(|(_, target)| target.clone()).collect();
+        let totals = book.totals(&targets).await;
+        let (month, lines) = {
+            let mut lines = self.0.lines.lock();
+            for (index, of) in missed.into_iter().enumerate() {
+                lines.settle_misses(of, totals.get(index) == Some(&Total::default()));
+            }
+            lines.take(Month::at(book.env.unix_ms()).0)
+        };
+
         let written = stream::iter(lines).map(async |(of, asked)| {
             let user = of.0.as_deref().unwrap_or(GUEST);
             match book.bills.add(month, user, &of.1, asked).await {
                 Err(error) if error.nothing_was_done() => {
-                    self.add(of, asked);
+                    self.add(of, asked, false);
                     None
                 }
                 // Never retry a write that may have succeeded: it could be billed twice.
@@ -153,41 +166,69 @@ impl Ledger {
 }
 
 impl Lines {
-    fn add(&mut self, of: Of, asked: Traffic) {
+    fn add(&mut self, of: Of, asked: Traffic, is_miss: bool) {
         if let Some(line) = self.asked.get_mut(&of) {
             *line = line.plus(asked);
-            return;
-        }
-        let names = match &of.1 {
-            Target::Any => 0,
-            Target::Type(kind) => kind.len(),
-            Target::Bucket(bucket) => bucket.kind().len() + bucket.name().len(),
-        };
-        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(&of);
-        if !self.known.contains(&hash) {
-            let bytes = self.bytes + LINE_BYTES + names;
-            if bytes > LINES_BYTES_MAX && of.1 != Target::Any {
-                return self.add((of.0, Target::Any), asked);
+            if !is_miss && !self.only_missed.is_empty() {
+                self.only_missed.remove(&of);
             }
-            self.known.insert(hash);
-            self.bytes = bytes;
+            return;
         }
 
         // A slice would pin the whole request in memory.
-        self.asked.insert((of.0, of.1.detached()), asked);
+        let of = (of.0, of.1.detached());
+        let hash = hash_of(&of);
+        if !self.known.contains(&hash) {
+            let bytes = self.bytes + bytes_of(&of);
+            if bytes > LINES_BYTES_MAX && of.1 != Target::Any {
+                return self.add((of.0, Target::Any), asked, is_miss);
+            }
+            self.known.insert(hash);
+            self.bytes = bytes;
+            if is_miss && matches!(of.1, Target::Bucket(_)) {
+                self.only_missed.insert(of.clone());
+            }
+        }
+        self.asked.insert(of, asked);
+    }
+
+    /// Counts the misses in an empty bucket for their user alone. Otherwise each made-up name would leave a row for over a year.
+    fn settle_misses(&mut self, of: Of, is_bucket_empty: bool) {
+        if self.only_missed.remove(&of)
+            && is_bucket_empty
+            && let Some(asked) = self.asked.remove(&of)
+        {
+            self.known.remove(&hash_of(&of));
+            self.bytes -= bytes_of(&of);
+            self.add((of.0, Target::Any), asked, false);
+        }
     }
 
     /// Takes the unflushed traffic with its month. Later traffic counts for the month `now`.
     fn take(&mut self, now: Month) -> (Month, Vec<(Of, Traffic)>) {
         // Otherwise every bucket that a client has ever named would take memory until the month ends.
         self.asked.retain(|_, asked| *asked != Traffic::default());
-        let lines = self.asked.iter_mut().map(|(of, asked)| (of.clone(), std::mem::take(asked))).collect();
-
         let month = self.month.replace(now).unwrap_or(now);
+
+        // The misses since the buckets were measured wait for the next flush.
+        let due = self.asked.iter_mut().filter(|(of, _)| month != now || !self.only_missed.contains(of));
+        let lines = due.map(|(of, asked)| (of.clone(), std::mem::take(asked))).collect();
         if month != now {
             *self = Self { month: Some(now), ..Self::default() };
         }
         (month, lines)
+    }
+}
+
+fn hash_of(of: &Of) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(of)
+}
+
+fn bytes_of((_, target): &Of) -> usize {
+    match target {
+        Target::Any => LINE_BYTES,
+        Target::Type(kind) => LINE_BYTES + kind.len(),
+        Target::Bucket(bucket) => LINE_BYTES + bucket.kind().len() + bucket.name().len(),
     }
 }
 
@@ -198,6 +239,14 @@ fn tell_of(errors: &[RequestError], what_for: &str) {
 }
 
 impl Book {
+    /// Returns the stored data of each target, or nothing if the cluster can't tell in time.
+    async fn totals(&self, targets: &[Target]) -> Vec<Total> {
+        if targets.is_empty() {
+            return Vec::new();
+        }
+        self.env.timeout(LOOK_MAX, self.usage.of(targets)).await.ok().and_then(Result::ok).unwrap_or_default()
+    }
+
     /// Whether this node samples for the cluster: the first member that is up does. Duplicate samples are harmless.
     fn is_mine(&self) -> bool {
         let members = self.cluster.status().members;
@@ -221,11 +270,11 @@ mod tests {
         let (mut lines, one) = (Lines::default(), Traffic { requests: 1, bytes_in: 2, bytes_out: 3 });
         lines.take(december);
         let of = || (Some(Arc::from("ann")), bucket("carts"));
-        lines.add(of(), one);
-        lines.add(of(), one);
+        lines.add(of(), one, false);
+        lines.add(of(), one, false);
         assert_eq!(lines.take(december), (december, vec![(of(), one.plus(one))]));
         assert_eq!(lines.take(december), (december, Vec::new()));
-        lines.add(of(), one);
+        lines.add(of(), one, false);
         assert_eq!(lines.take(january), (december, vec![(of(), one)]));
         assert_eq!((lines.take(january), lines.bytes), ((january, Vec::new()), 0));
     }
@@ -236,7 +285,7 @@ mod tests {
         let one = Traffic { requests: 1, ..Traffic::default() };
         let mut lines = Lines::default();
         for _ in 0..3 {
-            lines.add((None, bucket("carts")), one);
+            lines.add((None, bucket("carts")), one, false);
             assert_eq!(lines.take(month).1, [((None, bucket("carts")), one)]);
 
             lines.take(month);
@@ -251,7 +300,7 @@ mod tests {
         let asked = 1_000;
         for number in 0..asked {
             let name = [format!("{number} ").into_bytes(), vec![b'x'; 50_000]].concat();
-            lines.add((None, bucket(name)), one);
+            lines.add((None, bucket(name)), one, false);
         }
         assert!(lines.bytes <= LINES_BYTES_MAX + LINE_BYTES, "{}", lines.bytes);
         assert_eq!(lines.asked.values().map(|line| line.requests).sum::<u64>(), asked);

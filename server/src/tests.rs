@@ -23,7 +23,7 @@ use rondel_core::{
 use rondel_dt::DtVnode;
 use rondel_kv::{Client, KvVnode, VnodeConfig};
 use rondel_proto::riak::messages::{RpbContent, RpbGetReq, RpbPutReq};
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     sync::watch,
@@ -138,6 +138,27 @@ fn of_an_answer_only_the_values_are_counted_that_leave() {
 }
 
 #[test]
+fn misses_leave_a_line_only_for_a_bucket_that_has_data() {
+    in_a_cluster(async |served| {
+        let riak = KvService::new(&served.node, served.client.clone(), served.guard.clone());
+        let bucket = rondel_kv::Bucket::new("b").unwrap();
+        let content = rondel_kv::Content::text("value");
+        served.client.put(&bucket, Some(b"other"), content, Default::default()).await.unwrap();
+        served.node.env().sleep(Duration::from_secs(1)).await;
+
+        for bucket in ["b", "made-up-1", "made-up-2"] {
+            let get = RpbGetReq { bucket: bucket.into(), key: "k".into(), ..RpbGetReq::default() };
+            assert!(riak.get(&Principal::default(), get).await.unwrap().content.is_empty());
+        }
+
+        let lines = served.guard.usage_of(Month::at(served.node.env().unix_ms()).0).await.unwrap();
+        let of_guest = lines.into_iter().filter(|line| line.user.is_some());
+        let requests: Vec<_> = of_guest.map(|line| (line.on, line.asked.requests)).collect();
+        assert_eq!(requests, [(Target::Any, 2), (Target::Bucket(bucket), 1)]);
+    });
+}
+
+#[test]
 fn a_listing_ends_when_its_permission_is_revoked() {
     use futures_util::StreamExt as _;
     in_a_cluster(async |served| {
@@ -194,7 +215,7 @@ fn until_security_is_closed_whoever_sends_an_old_password_is_a_guest_at_once() {
 fn the_services_of_a_node_include_those_attached_to_its_guard() {
     in_a_cluster_with(search::with_search, async |served| {
         let search = served.services.search.clone().unwrap();
-        let retention = std::time::Duration::from_secs(7);
+        let retention = Duration::from_secs(7);
         let guard = served.guard.clone().with_search(search).with_feed_retention_max(retention);
         let services = NodeServices::new(&served.node, served.client.clone(), guard);
         assert!(services.search.is_some());

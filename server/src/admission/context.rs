@@ -312,7 +312,8 @@ impl RequestContext {
 
         self.covered.fetch_add(traffic.bytes_in + traffic.bytes_out, Relaxed);
         self.count_bandwidth(traffic.bytes_in + traffic.bytes_out);
-        self.guard.ledger().add((self.who.name().cloned(), scope.target.clone()), traffic);
+        let is_miss = traffic.bytes_out == 0 && self.touched_bytes() == 0;
+        self.guard.ledger().add((self.who.name().cloned(), scope.target.clone()), traffic, is_miss);
     }
 
     /// Discards the traffic, because the request is refused or will be repeated.
