@@ -13,8 +13,8 @@ use std::{
     vec,
 };
 
-/// The memory for one run. The crate's tests sort everything through files.
-pub(crate) const RUN_BYTES: usize = if cfg!(test) { 256 } else { 32 << 20 };
+/// The memory for one run. A merge of 100 million records then needs 40 MiB. The crate's tests sort everything through files.
+pub(crate) const RUN_BYTES: usize = if cfg!(test) { 256 } else { 4 << 20 };
 /// The records that a merge reads from a run at once.
 const READ_RECORDS: usize = if cfg!(test) { 3 } else { 1_024 };
 /// The records that a lookup reads at once. A table keeps one key of each such block in memory.
