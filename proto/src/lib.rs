@@ -26,6 +26,7 @@ pub mod position;
 #[cfg(feature = "riak")]
 pub mod riak;
 pub mod schema;
+mod shared_bytes;
 pub mod timestamp;
 
 pub use adapter::Adapter;
@@ -36,4 +37,6 @@ pub use rkyv;
 pub use rondel_macros::boxed;
 pub use rondel_macros::{Mergeable, entity, message, table, vnode, wire};
 pub use schema::Schema;
+#[doc(hidden)]
+pub use shared_bytes::SharedBytes;
 pub use timestamp::Timestamp;

@@ -14,7 +14,10 @@ use rkyv::{
 };
 use std::{fmt, marker::PhantomData, ops::Deref};
 
-use crate::schema::Schema;
+use crate::{
+    schema::Schema,
+    shared_bytes::{SHARED_ARCHIVE_BYTES_MIN, share_archive},
+};
 
 /// The bytes are not a valid archive of the expected type.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -163,6 +166,9 @@ impl<T: Wire> Msg<T> {
     /// Decodes the archive into an owned value.
     #[must_use]
     pub fn to_owned(&self) -> T {
+        if self.bytes.len() >= SHARED_ARCHIVE_BYTES_MIN {
+            return share_archive(&self.bytes, || T::decode(self));
+        }
         T::decode(self)
     }
 }

@@ -139,7 +139,7 @@ impl Backup<'_> {
                 key: target.at.key.into(),
                 n: target.n,
                 shape: payload.schema,
-                bytes: payload.bytes,
+                bytes: payload.bytes.0.into(),
                 expires_ms,
             };
             self.writer.push(row).await?;

@@ -58,7 +58,7 @@ impl EntityRecord {
         self.image = kept.or_else(|| {
             let backup = backup?;
             let Payload { schema, bytes, .. } = self.to_payload();
-            Some(BackupImage { backup, schema, record: bytes })
+            Some(BackupImage { backup, schema, record: bytes.0.into() })
         });
     }
 }

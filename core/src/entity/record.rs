@@ -122,9 +122,9 @@ impl EntityRecord {
     }
 
     /// As [`Self::parse`], for reading a part of the record in place.
-    pub(super) fn view(schema: u64, bytes: &[u8]) -> Result<Msg<Self>, RegisterError> {
+    pub(super) fn view(schema: u64, bytes: &Bytes) -> Result<Msg<Self>, RegisterError> {
         match schema == Self::SHAPE {
-            true => Msg::from_bytes(Bytes::copy_from_slice(bytes)).map_err(refused),
+            true => Msg::from_bytes(bytes.clone()).map_err(refused),
             false => Ok(Msg::new(&Self::parse(schema, bytes)?)),
         }
     }

@@ -95,7 +95,7 @@ fn index_state<E: Entity>(key: &str, state: &Payload, out: &mut Index) {
 fn import<E: Entity>(_: &Cluster, shape: u64, bytes: &[u8]) -> Option<Payload> {
     let mut record = EntityRecord::parse(shape, bytes).ok()?;
     if let Some(state) = &mut record.state {
-        state.bytes = decode_state::<E>(state).ok()?.bytes().to_vec();
+        state.bytes = decode_state::<E>(state).ok()?.bytes().clone().into();
         state.schema = E::SHAPE;
     }
 

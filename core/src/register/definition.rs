@@ -335,7 +335,7 @@ pub(crate) fn payload<R: Register>(value: &R) -> Payload {
 }
 
 /// Validates a stored value, and migrates it if it has another schema.
-pub(super) fn decode<R: Register>(schema: u64, bytes: &[u8]) -> Result<Msg<R>, Refusal> {
+pub(super) fn decode<R: Register>(schema: u64, bytes: &Bytes) -> Result<Msg<R>, Refusal> {
     let value = decode_value(schema, bytes, R::layouts, R::migrate);
     value.ok_or_else(|| Refusal::Because(NotUpgradedError::Unreadable { service: R::NAME }.to_string()))
 }
@@ -343,12 +343,12 @@ pub(super) fn decode<R: Register>(schema: u64, bytes: &[u8]) -> Result<Msg<R>, R
 /// Decodes a register's value or a task, through the conversions of its type.
 pub(crate) fn decode_value<T: Wire>(
     schema: u64,
-    bytes: &[u8],
+    bytes: &Bytes,
     layouts: fn(&mut Layouts<T>),
     migrate: fn(&EarlierValue<'_>) -> Option<T>,
 ) -> Option<Msg<T>> {
     if schema == T::SHAPE {
-        return Msg::from_bytes(Bytes::copy_from_slice(bytes)).ok();
+        return Msg::from_bytes(bytes.clone()).ok();
     }
     match ItemLayouts::new(layouts).upgrade(schema, bytes) {
         Some(upgraded) => Msg::from_bytes(upgraded).ok(),

@@ -243,6 +243,27 @@ impl<R: Register> Registers<R> {
         self.update(key.as_ref(), self.operation(message)).await
     }
 
+    /// As [`Registers::alter`], for an encoded message, so that the caller need not keep a large one twice.
+    #[doc(hidden)]
+    pub async fn alter_archived<M: Alter<R>>(
+        &self,
+        key: &[u8],
+        message: Msg<M>,
+    ) -> Result<M::Reply, RegisterError> {
+        self.update(
+            key,
+            Operation { message: M::ID, body: message.bytes().clone(), frees_room: self.frees_room },
+        )
+        .await
+    }
+
+    /// Whether all connected members have the operation `M`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn all_have<M: Alter<R>>(&self) -> bool {
+        self.service.member_without::<M>().is_none()
+    }
+
     /// Watches a register until the [`Watch`] is dropped. It yields the current value, and then the latest one after
     /// each change. A value that this program can't decode is skipped.
     pub fn watch(&self, key: impl AsRef<[u8]>) -> Watch<Option<Versioned<R>>> {
@@ -350,7 +371,7 @@ impl<R: Register> Registers<R> {
         frees_room: bool,
     ) -> Result<u64, RegisterError> {
         if let Some(bytes) = delta::diff(base, &payload.bytes) {
-            let swap = DeltaSwap { token, payload: Payload { bytes, ..*payload } };
+            let swap = DeltaSwap { token, payload: Payload { bytes: bytes.into(), ..*payload } };
             let operation = Operation { message: message::SWAP_DELTA, body: swap.encode(), frees_room };
             if let Some(token) = self.update::<Option<u64>>(key, operation).await? {
                 return Ok(token);

@@ -28,6 +28,6 @@ impl RegisterRecovery {
 }
 
 pub(super) fn import<R: Register>(_: &Cluster, shape: u64, bytes: &[u8]) -> Option<Payload> {
-    let value = definition::decode::<R>(shape, bytes).ok()?;
+    let value = definition::decode::<R>(shape, &bytes.to_vec().into()).ok()?;
     Some(definition::payload::<R>(&value.to_owned()))
 }

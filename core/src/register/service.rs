@@ -12,7 +12,7 @@ use crate::{
         service::ExpiryFn, time::wake::Wake,
     },
 };
-use rondel_proto::{Msg, id::Position};
+use rondel_proto::{Bytes, Msg, id::Position};
 use std::{marker::PhantomData, sync::Arc};
 
 /// The service of a register type, for [data that nodes derive from their rows](crate::local). It can't write.
@@ -30,7 +30,7 @@ impl<R: Register> RegisterVnode<R> {
         R::EXPIRES_AT_MS?(&Self::value(row)?)
     }
 
-    fn index(key: &[u8], schema: u64, bytes: &[u8], out: &mut Index) {
+    fn index(key: &[u8], schema: u64, bytes: &Bytes, out: &mut Index) {
         if R::IS_BUILT_IN && R::INDEX_VERSION == 0 {
             return;
         }
@@ -95,7 +95,9 @@ impl<R: Register> State for RegisterVnode<R> {
             Some(envelope) => transaction::index::add_entries(&envelope, out, &|value, out| {
                 Self::index(key, value.schema, &value.bytes, out);
             }),
-            None => Self::index(key, payload.schema.to_native(), &payload.bytes, out),
+            None => {
+                Self::index(key, payload.schema.to_native(), &item.bytes().slice_ref(&payload.bytes), out)
+            }
         }
     }
 

@@ -14,7 +14,7 @@ pub(super) fn with_import<T: Task>(mut service: ErasedService) -> ErasedService 
 }
 
 fn record<T: Task>(node: &Cluster, shape: u64, bytes: &[u8]) -> Option<Payload> {
-    let saved = Record::of_payload(&Payload { schema: shape, ttl_ms: None, bytes: bytes.into() })?;
+    let saved = Record::of_payload(&Payload { schema: shape, ttl_ms: None, bytes: bytes.to_vec().into() })?;
     Some(Payload { schema: Record::SHAPE, ttl_ms: None, bytes: convert::<T>(node, saved)?.encode().into() })
 }
 

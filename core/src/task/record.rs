@@ -73,12 +73,13 @@ impl Record {
 
     /// Decodes the value of a task's register.
     pub(super) fn of_payload(payload: &Payload) -> Option<Self> {
-        let bytes = (payload.schema == Self::SHAPE).then(|| Bytes::copy_from_slice(&payload.bytes))?;
+        let bytes = (payload.schema == Self::SHAPE).then(|| payload.bytes.0.clone())?;
         Some(Msg::<Self>::from_bytes(bytes).ok()?.to_owned())
     }
 
     pub(super) fn task<T: Task>(&self) -> Option<T> {
-        decode_value(self.schema, self.archive(), T::layouts, T::migrate).map(|task| task.to_owned())
+        let archive = Bytes::copy_from_slice(self.archive());
+        decode_value(self.schema, &archive, T::layouts, T::migrate).map(|task| task.to_owned())
     }
 
     pub(super) fn annex(&self) -> Annex {
@@ -112,12 +113,12 @@ impl Record {
 
     fn visit(&mut self, visit: &mut dyn FnMut(&mut Payload)) {
         let mut annex = self.annex();
-        let mut value = Payload { schema: self.schema, ttl_ms: None, bytes: self.archive().to_vec() };
+        let mut value = Payload { schema: self.schema, ttl_ms: None, bytes: self.archive().to_vec().into() };
         visit(&mut value);
         annex.follow_up.iter_mut().for_each(|follow_up| follow_up.visit(visit));
 
         self.schema = value.schema;
-        self.payload = value.bytes;
+        self.payload = value.bytes.0.into();
         self.set_annex(&annex);
     }
 

@@ -22,6 +22,8 @@ const DIFFERENCE_BYTES_MAX: usize = 4;
 /// How far ahead two alignments are compared.
 const WINDOW_BYTES: usize = 64;
 const COMPRESSED_FROM_BYTES: usize = 48;
+/// The most blocks in an index, which then takes 4 MiB. A larger base is sampled.
+const INDEXED_BLOCKS_MAX: usize = 1 << 19;
 
 /// Returns the delta from `base` to `value`, unless it would exceed half of the value.
 pub fn diff(base: &[u8], value: &[u8]) -> Option<Vec<u8>> {
@@ -172,8 +174,10 @@ struct BlockIndex(Vec<u32>);
 impl BlockIndex {
     fn of(base: &[u8]) -> Self {
         let blocks = base.as_chunks().0;
-        let mut index = Self(vec![0; (2 * blocks.len()).next_power_of_two()]);
-        for (number, block) in blocks.iter().enumerate().rev() {
+        let sample = blocks.iter().enumerate().step_by(blocks.len().div_ceil(INDEXED_BLOCKS_MAX).max(1));
+
+        let mut index = Self(vec![0; (2 * sample.len()).next_power_of_two()]);
+        for (number, block) in sample.rev() {
             let slot = index.slot(block);
             index.0[slot] = u32::try_from(number).unwrap_or(0);
         }
@@ -246,6 +250,16 @@ mod tests {
         assert!(delta_bytes(&base, &[&base[..777], &new, &base[777..]].concat()) < 1_040);
         assert!(delta_bytes(&base, &[&base[150_001..], &base[3..], &base[..]].concat()) < 50);
         assert_eq!(diff(&base, &noise(&mut rng, 200_000)), None);
+    }
+
+    #[test]
+    fn a_sampled_index_finds_what_has_moved_at_the_end_of_a_large_base() {
+        let mut base = vec![0; 3 * INDEXED_BLOCKS_MAX * BLOCK_BYTES];
+        fastrand::Rng::with_seed(1).fill(&mut base);
+        let (head, tail) = base.split_at(base.len() - 100_003);
+
+        assert_eq!(BlockIndex::of(&base).0.len(), 2 * INDEXED_BLOCKS_MAX);
+        assert!(delta_bytes(&base, &[tail, head].concat()) < 100);
     }
 
     #[test]

@@ -98,10 +98,13 @@ impl Item {
 
     /// Calls `read` with the schema hash and the bytes of a row's value, if it has one.
     #[doc(hidden)]
-    pub fn read_value<T>(row: &Msg<Self>, read: impl FnOnce(u64, &[u8]) -> T) -> Option<T> {
+    pub fn read_value<T>(row: &Msg<Self>, read: impl FnOnce(u64, &Bytes) -> T) -> Option<T> {
         match SharedEnvelope::of_row(row) {
             Some(shared) => shared.envelope.value.map(|value| read(value.schema, &value.bytes)),
-            None => row.payload.as_ref().map(|value| read(value.schema.to_native(), &value.bytes)),
+            None => {
+                let value = row.payload.as_ref()?;
+                Some(read(value.schema.to_native(), &row.bytes().slice_ref(&value.bytes)))
+            }
         }
     }
 

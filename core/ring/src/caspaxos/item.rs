@@ -1,7 +1,7 @@
 //! What an acceptor stores for a register: the accepted ballot, the token and the value.
 
 use super::annex::{self, FENCE_RETENTION_MS};
-use rondel_proto::{Msg, Wire, wire};
+use rondel_proto::{Msg, SharedBytes, Wire, wire};
 use twox_hash::xxhash3_64;
 
 /// How long a tombstone is kept. It is far longer than any request, whose retry may look for its write there.
@@ -40,7 +40,7 @@ pub struct Payload {
     /// The shape hash of the value's type.
     pub schema: u64,
     pub ttl_ms: Option<u64>,
-    pub bytes: Vec<u8>,
+    pub bytes: SharedBytes,
 }
 
 /// One write in a register's history.
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     fn lease(id: u64, due_ms: u64) -> Item {
-        let payload = Some(Payload { schema: 0, ttl_ms: Some(1_000), bytes: Vec::new() });
+        let payload = Some(Payload { schema: 0, ttl_ms: Some(1_000), bytes: SharedBytes::default() });
         Item {
             token: 7,
             due_ms: Some(due_ms),

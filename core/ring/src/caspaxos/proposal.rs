@@ -175,7 +175,8 @@ impl Proposal {
                 let base = item.payload.as_ref().filter(|_| item.token == token);
                 let bytes = base.and_then(|base| delta::apply(&base.bytes, &payload.bytes));
                 let reply = bytes.is_some().then(|| self.next_token()).encode();
-                (bytes.map_or(Effect::Cancel, |bytes| Effect::Set(Payload { bytes, ..payload })), reply)
+                let set = |bytes: Vec<u8>| Effect::Set(Payload { bytes: bytes.into(), ..payload });
+                (bytes.map_or(Effect::Cancel, set), reply)
             }
             CHECK => {
                 let holds = self.meets(decode(body)?);
@@ -348,7 +349,7 @@ mod tests {
     }
 
     fn set(ttl_ms: Option<u64>) -> Alteration {
-        alteration(Effect::Set(Payload { schema: 0, ttl_ms, bytes: Vec::new() }))
+        alteration(Effect::Set(Payload { schema: 0, ttl_ms, bytes: Bytes::new().into() }))
     }
 
     fn altered(base: Option<Item>, alteration: Alteration, id: u64) -> Item {

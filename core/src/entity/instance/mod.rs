@@ -27,7 +27,7 @@ use crate::{
     request::{RequestError, register},
 };
 use request_ids::PageIndex;
-use rondel_proto::boxed;
+use rondel_proto::{Bytes, boxed};
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
@@ -49,7 +49,7 @@ pub(super) struct EntityInstance {
     /// The version that `record` is based on, or `None` before it is loaded.
     stored: Option<StoredVersion>,
     /// The encoded record of that version, if it is large enough for a delta.
-    delta_base: Option<Vec<u8>>,
+    delta_base: Option<Bytes>,
     page_index: PageIndex,
     is_changed: bool,
     /// The drained queues that the stored outbox still has.
@@ -309,13 +309,13 @@ impl EntityInstance {
 
     fn set_stored(&mut self, stored: Option<(u64, Payload)>) {
         let token = stored.as_ref().map(|(token, _)| *token);
-        let encoded = stored.map(|(_, payload)| payload.bytes).unwrap_or_default();
+        let encoded = stored.map(|(_, payload)| payload.bytes.0).unwrap_or_default();
         let bytes = encoded.len();
         self.stored = Some(StoredVersion { token, bytes });
         self.delta_base = (self.record.is_finalized && bytes >= delta::VALUE_BYTES_MIN).then_some(encoded);
         *self.mailbox.sizes.lock() = RecordSizes::of(&self.record);
 
-        let caches = self.delta_base.as_ref().map_or(0, Vec::len) + self.page_index.bytes();
+        let caches = self.delta_base.as_ref().map_or(0, Bytes::len) + self.page_index.bytes();
         self.charge(INSTANCE_BYTES + 2 * self.mailbox.address.key.len() + bytes + caches);
     }
 

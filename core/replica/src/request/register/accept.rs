@@ -6,7 +6,7 @@ use super::{
     phase::{Encoded, Phase, flags_of},
 };
 use crate::{
-    caspaxos::{Action, Ballot, DeltaAccept, Item, Request, delta, message},
+    caspaxos::{Action, Ballot, DeltaAccept, Item, Payload, Request, decode, delta, message},
     dispatch::{Outgoing, Shared},
     reply::{Outcome, ReplyTo},
     topology::Topology,
@@ -24,7 +24,7 @@ const LARGE_BYTES_MIN: usize = 64 << 10;
 /// The value that a proposal builds on.
 pub(super) struct DeltaBase {
     ballot: Ballot,
-    bytes: Vec<u8>,
+    bytes: Bytes,
 }
 
 /// A proposal that is encoded only if an acceptor needs it whole.
@@ -47,17 +47,15 @@ impl DeltaBase {
     pub(super) fn of(topology: &Topology, newest: &Item) -> Option<Self> {
         let payload =
             newest.payload.as_ref().filter(|payload| payload.bytes.len() >= delta::VALUE_BYTES_MIN)?;
-        topology.is_finalized().then(|| Self { ballot: newest.ballot, bytes: payload.bytes.clone() })
+        topology.is_finalized().then(|| Self { ballot: newest.ballot, bytes: payload.bytes.0.clone() })
     }
 
-    fn encode(&self, n: u8, item: &mut Item) -> Option<Bytes> {
-        let payload = item.payload.as_mut()?;
-        let delta = delta::diff(&self.bytes, &payload.bytes)?;
+    fn encode(&self, n: u8, item: &Item) -> Option<Bytes> {
+        let payload = item.payload.as_ref()?;
+        let bytes = delta::diff(&self.bytes, &payload.bytes)?.into();
 
-        let whole = std::mem::replace(&mut payload.bytes, delta);
-        let body = DeltaAccept { n, base: self.ballot, item: item.clone() }.encode();
-        item.payload.as_mut()?.bytes = whole;
-        Some(body)
+        let item = Item { payload: Some(Payload { bytes, ..*payload }), ..item.clone() };
+        Some(DeltaAccept { n, base: self.ballot, item }.encode())
     }
 }
 
@@ -66,17 +64,25 @@ impl Phase<'_> {
     pub(super) fn propose(
         &mut self,
         acceptors: &[(NodeId, u16)],
-        mut item: Item,
+        item: Item,
         base: Option<&DeltaBase>,
         frees_room: bool,
     ) {
         let n = self.target.n;
-        let delta = base.and_then(|base| base.encode(n, &mut item));
+        let delta = base.and_then(|base| base.encode(n, &item));
         if delta.is_none() && !is_large(&item) && self.shared.registers.whole_accepts.is_empty() {
             return self.send(acceptors, &Encoded::new(n, Action::Accept(item), frees_room));
         }
 
-        let proposed = Arc::new(ProposedItem { target: self.target.clone(), item, whole: OnceLock::new() });
+        let mut proposed = ProposedItem { target: self.target.clone(), item, whole: OnceLock::new() };
+        // An item that is decoded from its message shares that buffer, which saves a copy of a large value.
+        if delta.is_none()
+            && let Ok(Request { action: Action::Accept(item), .. }) = decode(&proposed.whole())
+        {
+            proposed.item = item;
+        }
+
+        let proposed = Arc::new(proposed);
         self.send_with(acceptors, message::ACCEPT, flags_of(frees_room), |phase, node, head, reply| {
             let accept = Accept { proposed: proposed.clone(), node, head, deadline: phase.deadline, reply };
             accept.send(phase.shared, delta.clone());
@@ -142,8 +148,7 @@ impl Accept {
             if let Some(next) = next {
                 // Without this delta, an acceptor that is slower than the key's writes would never catch up.
                 let base = coordinator.topology().and_then(|topology| DeltaBase::of(&topology, &sent.item));
-                let delta =
-                    base.and_then(|base| base.encode(next.target().n, &mut next.proposed.item.clone()));
+                let delta = base.and_then(|base| base.encode(next.target().n, &next.proposed.item));
                 next.send(&coordinator, delta);
             }
             reply.send(outcome);

@@ -146,7 +146,7 @@ impl<'a> Batch<'a> {
                     // Waiting for more while holding some could deadlock.
                     let bytes = bytes.max(self.row_bytes_max());
                     self.charge = None;
-                    // A round makes twice as many copies as the coordinator of a quorum write.
+                    // Beside the three copies of any coordinator, phase 1 brings the old value from each owner.
                     let bytes = 2 * bytes;
                     match Box::pin(wait_for_charge(shared, RowRole::Coordinator, bytes, self.target.deadline))
                         .await

@@ -151,7 +151,7 @@ impl RegisterRow<'_> {
         // A ballot identifies its value, so the result is the item that the coordinator would have sent.
         let held = self.held().ok().flatten().filter(|(held, _)| Item::ballot_of(held) == base);
         let expanded = held.zip(item.payload.as_mut()).and_then(|((held, _), payload)| {
-            payload.bytes = delta::apply(&held.payload.as_ref()?.bytes, &payload.bytes)?;
+            payload.bytes = delta::apply(&held.payload.as_ref()?.bytes, &payload.bytes)?.into();
             Some(())
         });
         expanded.ok_or(Failure { code: FailureCode::Refused, detail: Bytes::from_static(LACKS_BASE) })?;
