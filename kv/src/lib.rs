@@ -38,6 +38,7 @@ mod content;
 mod context;
 mod copies;
 mod delete;
+mod echo;
 mod error;
 mod fence;
 mod get;

@@ -8,6 +8,7 @@ use crate::{
     consistent::Preconditions,
     content::Content,
     context::{BadContext, Context},
+    echo::{PutWithoutEcho, is_large_echo, restore_value},
     error::{GetError, PutError},
     get::{Fetched, GetOptions},
     index,
@@ -165,9 +166,19 @@ impl Client {
             siblings_max: self.config.limits.siblings_max,
             object_bytes_max,
         };
-        let request =
-            self.service.update(row, put).options(options).stamped_on_arrival().bulk(self.has_bulk_puts);
-        let reply = if props.is_moving() { request.by_first_owner() } else { request }.await;
+        let mut kept_value = None;
+        let reply = if is_large_echo(put.return_body, &put.content)
+            && self.service.member_without::<PutWithoutEcho>().is_none()
+        {
+            let put = Msg::new(&PutWithoutEcho(put));
+            kept_value = Some(put.bytes().slice_ref(&put.0.content.value));
+            let request = self.service.update_archived(row, put).options(options).stamped_on_arrival();
+            if props.is_moving() { request.by_first_owner() } else { request }.await
+        } else {
+            let request =
+                self.service.update(row, put).options(options).stamped_on_arrival().bulk(self.has_bulk_puts);
+            if props.is_moving() { request.by_first_owner() } else { request }.await
+        };
         let is_stored =
             matches!(reply, Ok(PutReply::Done | PutReply::Object(_)) | Err(RequestError::Repeated));
         if let Some(post_commit) = post_commit.filter(|_| is_stored) {
@@ -183,7 +194,11 @@ impl Client {
             Ok(PutReply::Object(object)) => {
                 let encoded = Msg::new(&object);
                 drop(object);
-                Some(Fetched::of(&encoded, self.now_ms(), props.keeps_siblings(), false))
+                let mut fetched = Fetched::of(&encoded, self.now_ms(), props.keeps_siblings(), false);
+                if let Some((sibling, value)) = fetched.siblings.first_mut().zip(kept_value) {
+                    restore_value(sibling, value);
+                }
+                Some(fetched)
             }
             Ok(PutReply::Refused(refusal)) => return Err(self.refused(refusal)),
             // An earlier attempt succeeded and reached its quorum. Only the reply was lost.

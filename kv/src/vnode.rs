@@ -8,6 +8,7 @@ use crate::{
     backup::Whole,
     command::{ArchivedPut, Condition, List, Put, PutRefusal, PutReply},
     copies::LookAt,
+    echo::PutWithoutEcho,
     fence, index, losers,
     object::{self, Object, Sibling},
     outline, restore,
@@ -122,7 +123,7 @@ impl Vnode for KvVnode {
     }
 
     fn messages(on: &mut Registry<Self>) {
-        on.on::<Put>().on::<LookAt>().scan::<List>().scan::<Whole>();
+        on.on::<Put>().on::<PutWithoutEcho>().on::<LookAt>().scan::<List>().scan::<Whole>();
         restore::register(on);
         crate::touch::register(on);
     }
@@ -134,6 +135,17 @@ impl Vnode for KvVnode {
 
 impl Handle<Put> for KvVnode {
     fn handle(&mut self, put: &Msg<Put>, ctx: &mut Ctx<'_, Object>) -> Result<PutReply, Refusal> {
+        Self::put(put, true, ctx)
+    }
+}
+
+impl KvVnode {
+    /// Runs a put. Without `echoes_value`, a returned object lacks the new value if that is its only one.
+    pub(crate) fn put(
+        put: &ArchivedPut,
+        echoes_value: bool,
+        ctx: &mut Ctx<'_, Object>,
+    ) -> Result<PutReply, Refusal> {
         let held = match ctx.held() {
             StoredItem::Absent => None,
             StoredItem::Item(item) => Some(item),
@@ -178,9 +190,13 @@ impl Handle<Put> for KvVnode {
             index::check_size(ctx.key(), siblings).map_err(Refusal::Because)?;
         }
 
-        let object = outline::encode_with_values(&object, value_of);
-        ctx.put_archived(&object);
-        Ok(if put.return_body { PutReply::Object(object.to_owned()) } else { PutReply::Done })
+        let encoded = outline::encode_with_values(&object, value_of);
+        ctx.put_archived(&encoded);
+        Ok(match &object.siblings[..] {
+            _ if !put.return_body => PutReply::Done,
+            [only] if only.dot == dot && !echoes_value => PutReply::Object(object),
+            _ => PutReply::Object(encoded.to_owned()),
+        })
     }
 }
 

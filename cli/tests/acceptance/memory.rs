@@ -5,6 +5,7 @@
 use crate::{
     harness::{Client, Dev, Http, eventually},
     operation_table::{Clients, ROWS, VALUE},
+    s3::admin,
 };
 use bytes::BytesMut;
 use rondel_proto::riak::messages::{RpbCSBucketReq, RpbContent, RpbGetReq, RpbPutReq, RpbPutResp};
@@ -54,7 +55,7 @@ fn every_operation_on_large_values_stays_within_the_memory_of_the_node() {
 }
 
 #[test]
-fn a_large_value_is_held_at_most_two_and_a_half_times() {
+fn a_large_value_is_held_twice_and_in_a_consistent_write_three_times() {
     const VALUE_MIB: u64 = 40;
     const PATH: &str = "/buckets/b/keys/http";
 
@@ -64,12 +65,12 @@ fn a_large_value_is_held_at_most_two_and_a_half_times() {
     let mut pb = Client::connect(&dev.address("node1", "pb"));
     let value = "x".repeat(usize::try_from(VALUE_MIB << 20).unwrap());
 
-    let check = |name: &str, request: &mut dyn FnMut()| {
+    let check_copies = |name: &str, copies: u64, request: &mut dyn FnMut()| {
         reset_peak(pid);
         let before_mib = anonymous_peak_mib(pid);
         request();
         let taken_mib = anonymous_peak_mib(pid).saturating_sub(before_mib);
-        assert!(taken_mib <= VALUE_MIB * 5 / 2, "{name} has taken {taken_mib} MiB");
+        assert!(taken_mib <= VALUE_MIB * copies + VALUE_MIB / 2, "{name} has taken {taken_mib} MiB");
 
         // The next request must not hide its copies in the memory that this one has freed.
         eventually("the node has released the value", || {
@@ -77,6 +78,8 @@ fn a_large_value_is_held_at_most_two_and_a_half_times() {
             (anonymous_peak_mib(pid) < before_mib + VALUE_MIB / 2).then_some(())
         });
     };
+
+    let check = |name: &str, request: &mut dyn FnMut()| check_copies(name, 2, request);
 
     check("an HTTP put", &mut || assert_eq!(http.put(PATH, &[], &value).status, 204));
     check("an HTTP get", &mut || assert!(http.get(PATH).text() == value));
@@ -101,6 +104,17 @@ fn a_large_value_is_held_at_most_two_and_a_half_times() {
     let get = RpbGetReq { bucket: "b".into(), key: "pb".into(), ..RpbGetReq::default() };
     check("a Protocol Buffers put", &mut || drop(pb.ask::<_, RpbPutResp>(&put).unwrap()));
     check("a Protocol Buffers get", &mut || assert!(pb.get(&get).content[0].value == value));
+
+    check("a put that returns its object", &mut || {
+        assert!(http.put("/buckets/b/keys/returned?returnbody=true", &[], &value).text() == value);
+    });
+
+    admin(&dev, "bucket-type create strong consistent=true --activate");
+    assert_eq!(http.put("/types/strong/buckets/b/keys/first", &[], "small").status, 204);
+    check_copies("a consistent put", 3, &mut || {
+        assert!(http.put("/types/strong/buckets/b/keys/k?returnbody=true", &[], &value).text() == value);
+    });
+    check("a consistent get", &mut || assert!(http.get("/types/strong/buckets/b/keys/k").text() == value));
 }
 
 #[test]

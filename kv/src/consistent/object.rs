@@ -5,7 +5,7 @@ use super::{
     backup::ConsistentRestore,
     step::ConsistentStep,
     touch::ConsistentTouch,
-    write::{self, ConsistentWrite},
+    write::{self, ConsistentWrite, ConsistentWriteWithoutEcho},
 };
 use crate::{content::Content, context::Context, get::Fetched, index, object::Sibling};
 use rondel_core::{
@@ -84,6 +84,7 @@ impl Register for ConsistentObject {
 
     fn operations(on: &mut Operations<Self>) {
         on.add::<ConsistentWrite>()
+            .add::<ConsistentWriteWithoutEcho>()
             .add::<ConsistentRestore>()
             .add::<ConsistentStep>()
             .add::<ConsistentTouch>()

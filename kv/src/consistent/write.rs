@@ -6,6 +6,7 @@ use crate::{
     command::Condition,
     content::Content,
     delete::{DeleteOptions, Deleted},
+    echo::{is_large_echo, restore_value},
     error::{DeleteError, PutError},
     index,
     object::{ArchivedSibling, last_modified_us, nameless, vtag},
@@ -18,7 +19,7 @@ use rondel_core::{
     causal::{Dot, Hlc},
     message,
     proto::{Msg, Wire, id::RequestId},
-    register::{Alter, Draft, LostWrite, SalvageOutcome},
+    register::{Alter, Draft, LostWrite, Registers, SalvageOutcome},
     request::{RequestError, RequestOrigin},
     vnode::Refusal,
     wire,
@@ -69,6 +70,10 @@ pub(super) struct ConsistentWrite {
     preconditions: Preconditions,
     return_body: bool,
 }
+
+/// A [`ConsistentWrite`] that returns its object [without the value](crate::echo).
+#[message(id = 7, reply = WriteReply, released = none)]
+pub(super) struct ConsistentWriteWithoutEcho(ConsistentWrite);
 
 /// What the key must hold for a write to take place.
 #[wire(released = none)]
@@ -183,18 +188,20 @@ impl Client {
         let ttl_ms = self.start_ttl(&mut content, options.ttl.or(props.ttl));
         let request = options.request_id.unwrap_or_else(|| nameless(self.service.new_request_id()));
         let return_body = options.return_body;
+        if let Some(post_commit) = &mut post_commit {
+            post_commit.call.write.content.expires_at_ms = content.expires_at_ms;
+        }
+
         let write = ConsistentWrite { content, ttl_ms, request, expected, preconditions, return_body };
         // Each item of a batch is a call of its own.
         let origin = RequestOrigin::current().with_id(options.request_id);
-        match origin.scope(registers.alter(&row, &write)).await.map_err(RegisterError::into_request_error)? {
+        match origin.scope(write.send(&registers, &row)).await.map_err(RegisterError::into_request_error)? {
             WriteReply::MatchFound => Err(PutError::MatchFound),
             WriteReply::Modified => Err(PutError::Modified),
             WriteReply::NotFound => Err(PutError::NotFound),
             WriteReply::AlreadyAbsent => Ok(WriteReply::AlreadyAbsent),
             done @ (WriteReply::Written(..) | WriteReply::Deleted) => {
-                if let Some(mut post_commit) = post_commit {
-                    // The content has its expiry time by now.
-                    post_commit.call.write.content = write.content;
+                if let Some(post_commit) = post_commit {
                     post_commit.spawn(options.request_id);
                 }
                 Ok(done)
@@ -276,6 +283,45 @@ pub(super) async fn salvage(
 
 impl Alter<ConsistentObject> for ConsistentWrite {
     fn alter(write: &Msg<Self>, draft: &mut Draft<'_, ConsistentObject>) -> Result<WriteReply, Refusal> {
+        Self::run(write, true, draft)
+    }
+}
+
+impl Alter<ConsistentObject> for ConsistentWriteWithoutEcho {
+    fn alter(write: &Msg<Self>, draft: &mut Draft<'_, ConsistentObject>) -> Result<WriteReply, Refusal> {
+        ConsistentWrite::run(&write.0, false, draft)
+    }
+}
+
+impl ConsistentWrite {
+    /// Sends the write, and meanwhile keeps only its encoding.
+    async fn send(
+        self,
+        registers: &Registers<ConsistentObject>,
+        row: &[u8],
+    ) -> Result<WriteReply, RegisterError> {
+        if !is_large_echo(self.return_body, &self.content)
+            || !registers.all_have::<ConsistentWriteWithoutEcho>()
+        {
+            let write = Msg::new(&self);
+            drop(self);
+            return registers.alter_archived(row, write).await;
+        }
+
+        let write = Msg::new(&ConsistentWriteWithoutEcho(self));
+        let value = write.bytes().slice_ref(&write.0.content.value);
+        let mut reply = registers.alter_archived(row, write).await?;
+        if let WriteReply::Written(_, Some(object)) = &mut reply {
+            restore_value(&mut object.sibling, value);
+        }
+        Ok(reply)
+    }
+
+    fn run(
+        write: &ArchivedConsistentWrite,
+        echoes_value: bool,
+        draft: &mut Draft<'_, ConsistentObject>,
+    ) -> Result<WriteReply, Refusal> {
         let request = RequestId::from(&write.request);
         // A client that has missed the reply sends its request again, and its condition no longer holds.
         if let Some(held) = draft.value()
@@ -301,8 +347,11 @@ impl Alter<ConsistentObject> for ConsistentWrite {
             return Ok(if current.is_some() { WriteReply::Deleted } else { WriteReply::AlreadyAbsent });
         }
         let ttl_ms = write.ttl_ms.as_ref().map(|ttl_ms| ttl_ms.to_native());
-        let object = ConsistentObject::written(draft, request, Content::decode(&write.content), ttl_ms);
+        let mut object = ConsistentObject::written(draft, request, Content::decode(&write.content), ttl_ms);
         draft.set(&object);
+        if !echoes_value {
+            object.sibling.content.value = Vec::new();
+        }
         Ok(WriteReply::Written(draft.next_token(), write.return_body.then_some(object)))
     }
 }

@@ -107,6 +107,29 @@ fn a_repeated_request_succeeds_without_writing_again() {
 }
 
 #[test]
+fn a_large_put_returns_what_a_get_returns() {
+    with_consistent_type(4, async |_, clients| {
+        let mut context = Context::default();
+        for (id, client) in (0..).zip(&clients) {
+            let content = Content::text(id.to_string().repeat(300_000));
+            let options = PutOptions {
+                context,
+                request_id: Some(RequestId(id)),
+                return_body: true,
+                ..Default::default()
+            };
+            let write = async || client.put(&bucket(), Some(b"k"), content.clone(), options.clone()).await;
+
+            let returned = write().await.unwrap().object.unwrap();
+            assert!(returned.siblings[0].content == content);
+            assert!(get(client).await.unwrap() == returned);
+            assert!(write().await.unwrap().object.unwrap() == returned, "of a repeated request");
+            context = returned.context;
+        }
+    });
+}
+
+#[test]
 fn preconditions_replace_the_context() {
     with_consistent_type(5, async |_, [a, ..]| {
         let put_if = async |preconditions| {

@@ -60,6 +60,36 @@ fn heads_and_conditions_send_no_value_and_touches_only_replicate_it() {
 }
 
 #[test]
+fn a_put_returns_its_object_without_sending_the_value_back() {
+    with_nodes(4, 4, |nodes| async move {
+        nodes.control().net().set_links(Link::perfect());
+        let mut options = PutOptions { return_body: true, ..PutOptions::default() };
+        let mut copies = 0;
+
+        for (node, letter) in (0..).zip(["a", "b", "c", "d"]) {
+            let client = nodes.client(node).await;
+            let mut returned = None;
+            let write = async {
+                let stored =
+                    client.put(&bucket(), Some(b"k"), Content::text(large(letter)), options.clone()).await;
+                returned = stored.unwrap().object;
+            };
+            copies += copies_sent(&nodes, write).await;
+
+            assert!(texts(returned.as_ref()) == [large(letter)]);
+            assert!(returned == get(&client).await);
+            options.context = returned.unwrap().context;
+        }
+        assert_eq!(copies, 4 * 2 + 1, "each put has two other replicas, and one is forwarded");
+
+        let client = nodes.client(0).await;
+        let blind = PutOptions { return_body: true, ..PutOptions::default() };
+        let stored = client.put(&bucket(), Some(b"k"), Content::text(large("e")), blind).await.unwrap();
+        assert!(texts(stored.object.as_ref()) == [large("d"), large("e")]);
+    });
+}
+
+#[test]
 fn a_replica_that_has_missed_a_write_stores_no_outline_and_touches_the_newest_value() {
     with_nodes(2, 3, |nodes| async move {
         let [current, stale] = [nodes.client(0).await, nodes.client(2).await];
