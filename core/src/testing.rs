@@ -57,7 +57,7 @@ mod rows;
 mod schemas;
 
 pub use cluster::{DATA_DIR, Shape, StartRefusedError, TestCluster, Unsettled};
-pub use handoff::check_handoff;
+pub use handoff::{check_handoff, check_handoff_against};
 pub use laws::{check_entry_laws, check_state_laws, check_state_upgrade_laws, check_upgrade_laws};
 pub use rondel_sim::*;
 pub use rows::{RowKind, StoredRow};

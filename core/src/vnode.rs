@@ -5,7 +5,7 @@
 //!
 //! | the vnode implements | its data is | core provides |
 //! |---|---|---|
-//! | [`Handoff`] | in its own fields, or in a [directory](DurableState) | handoff, splits, and optionally replicas with hinted handoff |
+//! | [`Handoff`] and [`WithoutItems`] | in its own fields, or in a [directory](DurableState) | handoff, splits, and optionally replicas with hinted handoff |
 //! | [`State`] | in core's rows, one item for each key | storage, quorums, handoff and repair; a [table](mod@crate::table) is the short form |
 //! | [`Stateless`] | nowhere, or a cache | routing |
 //!

@@ -6,7 +6,13 @@ use crate::{
     vnode::{BoxError, Handoff, stateful::check_callbacks},
 };
 use futures_util::future::join;
-use std::{cell::Cell, fmt::Debug, fs, path::Path, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    fmt::Debug,
+    fs, iter,
+    path::Path,
+    time::Duration,
+};
 
 const KEYS: u32 = 64;
 const LEAVE_MAX: Duration = Duration::from_secs(300);
@@ -38,16 +44,62 @@ pub fn check_handoff<V: Handoff, W, R: PartialEq + Debug>(
     write: impl AsyncFn(&Service<V>, &str) -> Result<W, RequestError>,
     read: impl AsyncFn(&Service<V>, &str) -> Result<R, RequestError>,
 ) {
+    check(seed, config, write, read, None);
+}
+
+/// As [`check_handoff`], and also checks the writes during each change. `model` returns what a key reads after one more `write`.
+///
+/// # Panics
+/// Also if a key reads as if an acknowledged write were missing, or had run twice.
+pub fn check_handoff_against<V: Handoff, W, R: PartialEq + Debug>(
+    seed: u64,
+    config: V::Config,
+    write: impl AsyncFn(&Service<V>, &str) -> Result<W, RequestError>,
+    read: impl AsyncFn(&Service<V>, &str) -> Result<R, RequestError>,
+    model: impl Fn(&R) -> R,
+) {
+    check(seed, config, write, read, Some(&model));
+}
+
+/// The writes of one key since it was last read.
+#[derive(Debug, Clone, Copy, Default)]
+struct WriteCounts {
+    acknowledged: usize,
+    unknown: usize,
+}
+
+impl WriteCounts {
+    /// Whether these writes can lead from one read to the other.
+    fn explain<R: PartialEq>(self, before: R, after: &R, model: &dyn Fn(&R) -> R) -> bool {
+        let reads = iter::successors(Some(before), |read| Some(model(read)));
+        reads.skip(self.acknowledged).take(self.unknown + 1).any(|read| read == *after)
+    }
+}
+
+fn check<V: Handoff, W, R: PartialEq + Debug>(
+    seed: u64,
+    config: V::Config,
+    write: impl AsyncFn(&Service<V>, &str) -> Result<W, RequestError>,
+    read: impl AsyncFn(&Service<V>, &str) -> Result<R, RequestError>,
+    model: Option<&dyn Fn(&R) -> R>,
+) {
     let sim = Sim::new(seed);
     sim.net().set_links(Link::perfect());
     let cluster = TestCluster::new(&sim, Shape::of(3), move |node| node.service::<V>(config.clone()));
     let keys = Vec::from_iter((0..KEYS).map(|key| format!("key-{key}")));
 
+    let counts = RefCell::new(vec![WriteCounts::default(); keys.len()]);
+
     // Node 0 stays, and sends the writes.
     let write_all = async |must_succeed: bool| {
         let service = cluster.node(0).await.service::<V>();
-        for key in &keys {
+        for (index, key) in keys.iter().enumerate() {
             let error = write(&service, key).await.err();
+            match &error {
+                None => counts.borrow_mut()[index].acknowledged += 1,
+                Some(error) => counts.borrow_mut()[index].unknown += usize::from(!error.nothing_was_done()),
+            }
+
             check_nodes(&cluster);
             if let Some(error) = error.filter(|_| must_succeed) {
                 panic!("seed {seed}: the write of `{key}` has failed in a healthy cluster: {error}");
@@ -78,6 +130,14 @@ pub fn check_handoff<V: Handoff, W, R: PartialEq + Debug>(
             (Change::Kill(2), Change::RollingRestart),
         ];
         for (under_load, at_rest) in rounds {
+            let model = model.filter(|_| survives::<V>(&cluster, under_load));
+            let mut earlier = Vec::new();
+            if model.is_some() {
+                settle(&cluster).await;
+                earlier = read_all().await;
+            }
+            counts.borrow_mut().fill(WriteCounts::default());
+
             let is_done = Cell::new(false);
             let load = async {
                 while !is_done.get() {
@@ -93,6 +153,18 @@ pub fn check_handoff<V: Handoff, W, R: PartialEq + Debug>(
             settle(&cluster).await;
 
             let before = read_all().await;
+            if let Some(model) = model {
+                for (index, earlier) in earlier.into_iter().enumerate() {
+                    let counts = counts.borrow()[index];
+                    let change = format!("`{}` read {earlier:?}, and {:?} after {counts:?}", keys[index], before[index]);
+                    assert!(
+                        counts.explain(earlier, &before[index], model),
+                        "seed {seed}: {change} during the {under_load:?}: `export` or `import` loses or repeats a write, unless \
+                         the model is wrong"
+                    );
+                }
+            }
+
             perform(&cluster, at_rest).await;
             for ((key, before), after) in keys.iter().zip(before).zip(read_all().await) {
                 assert!(
@@ -103,6 +175,13 @@ pub fn check_handoff<V: Handoff, W, R: PartialEq + Debug>(
             }
         }
     }));
+}
+
+/// Whether the service promises to keep its writes through a change. A kill loses a sole copy in memory.
+fn survives<V: Handoff>(cluster: &TestCluster, change: Change) -> bool {
+    let node = cluster.running(0).expect("node 0 stays");
+    let kind = node.shared().master.services[node.service::<V>().index].stateful.clone();
+    !matches!(change, Change::Kill(_)) || kind.is_some_and(|kind| kind.is_durable() || kind.is_replicated())
 }
 
 /// Tries the callbacks on copies of the cluster's entries. In the cluster, moves rarely send a removal, and replicas make up for

@@ -122,6 +122,7 @@ pub fn table(attribute: TokenStream, block: TokenStream) -> TokenStream {
 /// * `#[ask(1)]` marks a command for a key. It follows the rules of `#[update]` in a table, and may also return
 ///   `Later<_>`. With `&mut self` it is a write, which core never repeats.
 /// * `#[partition(2)]` marks a command without a key. Send it with `.at(partition)` or `.cover()`.
+/// * With replicas, `#[reads(key)]`, `#[reads(prefix)]` or `#[reads(prefix = function)]` says which keys a command needs from a quorum.
 /// * `#[event]` marks `fn event(&mut self, event: VnodeEvent, ctx: &mut Ctx)`.
 /// * `fn open(config: &Config, partition: Partition) -> Result<Self, BoxError>` creates the vnode. Without it, the type
 ///   must be a unit struct or, with `state`, implement `Default`.

@@ -7,7 +7,8 @@ use crate::{
 use proc_macro2::{Span, TokenStream};
 use quote::{format_ident, quote};
 use syn::{
-    Error, FnArg, Ident, ImplItem, ImplItemFn, ItemImpl, LitInt, LitStr, Path, Result, Token, Type,
+    Error, FnArg, Ident, ImplItem, ImplItemFn, ItemImpl, LitInt, LitStr, Meta, MetaNameValue, Path, Result,
+    Token, Type,
     parse::{Parse, ParseStream},
 };
 
@@ -86,6 +87,7 @@ pub(crate) fn expand(args: &VnodeArgs, mut block: ItemImpl) -> Result<TokenStrea
     check_name(&args.name)?;
     let event = take_event(&mut block)?;
     let calls = Calls::take(&mut block, &["ask", "partition"])?;
+    let read_sets = take_read_sets(args, &calls, &mut block)?;
     let of = &calls.of;
     let core = quote! { ::rondel_core };
 
@@ -102,12 +104,13 @@ pub(crate) fn expand(args: &VnodeArgs, mut block: ItemImpl) -> Result<TokenStrea
     let name = &args.name;
     let state = args.registration();
     let position = args.position.iter();
+    let marker = format_ident!("{}", if args.owns_state() { "WithoutItems" } else { "Stateless" });
     Ok(quote! {
         #block
         #declared
         #warning
         const _: () = {
-            impl #core::vnode::Stateless for #of {}
+            impl #core::vnode::#marker for #of {}
             impl #core::vnode::Vnode for #of {
                 const NAME: &'static str = #name;
                 type Config = #config;
@@ -119,6 +122,7 @@ pub(crate) fn expand(args: &VnodeArgs, mut block: ItemImpl) -> Result<TokenStrea
                 }
                 fn messages(on: &mut #core::vnode::Registry<Self>) {
                     #( #messages )*
+                    #read_sets
                     #events
                     #state
                 }
@@ -160,6 +164,44 @@ fn take_event(block: &mut ItemImpl) -> Result<Option<ImplItemFn>> {
         }
     }
     Ok(found)
+}
+
+/// Removes the attributes `#[reads(..)]`, and generates their registration on the registry `on`.
+fn take_read_sets(args: &VnodeArgs, calls: &Calls, block: &mut ItemImpl) -> Result<TokenStream> {
+    let mut registrations = TokenStream::new();
+    for item in &mut block.items {
+        let ImplItem::Fn(method) = item else { continue };
+        let Some(place) = method.attrs.iter().position(|it| it.path().is_ident("reads")) else { continue };
+        let attribute = method.attrs.remove(place);
+
+        let call = calls.all.iter().find(|call| call.name == method.sig.ident);
+        let Some(call) = call.filter(|_| args.n.as_ref().is_some_and(|n| n.base10_digits() != "1")) else {
+            return Err(Error::new_spanned(
+                attribute,
+                "`#[reads]` is for a command of a vnode with replicas, such as `n = 3`",
+            ));
+        };
+        let keys = match attribute.parse_args::<Meta>() {
+            Ok(Meta::Path(path)) if path.is_ident("prefix") => quote! { Prefix },
+            _ if call.is_for_partition => {
+                return Err(Error::new_spanned(
+                    attribute,
+                    "a partition command has no key: `#[reads(prefix)]` reads all keys",
+                ));
+            }
+            Ok(Meta::Path(path)) if path.is_ident("key") => quote! { Key },
+            Ok(Meta::NameValue(MetaNameValue { path, value, .. })) if path.is_ident("prefix") => {
+                quote! { PrefixOf(#value) }
+            }
+            _ => {
+                return Err(Error::new_spanned(attribute, "expected `key`, `prefix` or `prefix = function`"));
+            }
+        };
+
+        let message = call.message();
+        registrations.extend(quote! { on.reads::<#message>(::rondel_core::vnode::ReadSet::#keys); });
+    }
+    Ok(registrations)
 }
 
 /// Returns the type of the configuration, and the body of `Vnode::open`.

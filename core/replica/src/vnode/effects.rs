@@ -9,6 +9,7 @@ use super::{
     service::ErasedVnode,
 };
 use crate::{
+    mergeable::Mergeable,
     reply::{FailureCode, Outcome, ReplyTo},
     ring::Partition,
     vnode::deferred::{Deferred, HandlerId},
@@ -31,8 +32,18 @@ pub(crate) struct Effects {
     pub(crate) tick_in: Option<Duration>,
     /// The keys that the handler has named, if it has said what it changes.
     pub(crate) touched: Option<Vec<Bytes>>,
+    pub(crate) deltas: Vec<KeyDelta>,
+    pub(crate) has_lost_writes: bool,
     pub(crate) reply: Option<Deferred>,
     spawned: Vec<Deferred>,
+}
+
+/// A value that the other replicas merge in place of a key's whole value.
+#[derive(Debug)]
+pub(crate) struct KeyDelta {
+    pub(crate) key: Bytes,
+    pub(crate) shape: u64,
+    pub(crate) value: Bytes,
 }
 
 impl<I: Wire> Ctx<'_, I> {
@@ -49,6 +60,23 @@ impl<I: Wire> Ctx<'_, I> {
     pub fn touch<K: AsRef<[u8]>>(&mut self, keys: impl IntoIterator<Item = K>) {
         let keys = keys.into_iter().map(|key| Bytes::copy_from_slice(key.as_ref()));
         self.effects().touched.get_or_insert_default().extend(keys);
+    }
+
+    /// As [`Ctx::touch`] for one key, but the other replicas get only `delta`, which has the type of the vnode's values.
+    ///
+    /// Merging a key's deltas into its old value **must** give its new value. Anti-entropy sends whole values.
+    pub fn touch_delta<V: Wire + Mergeable>(&mut self, key: impl AsRef<[u8]>, delta: &V) {
+        self.touch([&key]);
+        let key = Bytes::copy_from_slice(key.as_ref());
+        self.effects().deltas.push(KeyDelta { key, shape: V::SHAPE, value: delta.encode() });
+    }
+
+    /// Reports that the vnode's [own state](super::Handoff) lacks acknowledged writes, as after a failed checksum.
+    ///
+    /// A replica then serves nothing until it has merged the others, and starts again as `Copied`. A sole copy starts again as
+    /// `Behind`. A report during such a start is ignored.
+    pub fn report_loss(&mut self) {
+        self.effects().has_lost_writes = true;
     }
 
     /// Runs a `Later` after the handler has returned, for at most an hour. No caller waits for it, so core logs its refusal.

@@ -155,6 +155,19 @@ pub struct MessageKind {
     pub is_write: bool,
     pub(crate) is_for_partition: bool,
     pub(crate) is_deferred: bool,
+    pub(crate) reads: Option<ReadSet>,
+}
+
+/// The keys of a replicated vnode's [own state](super::Handoff) that a command reads. See [`Registry::reads`].
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub enum ReadSet {
+    /// The command's key.
+    Key,
+    /// The keys that begin with the command's key. For a partition command, all keys.
+    Prefix,
+    /// The keys of the command's partition that begin with what the function returns for the command's key.
+    PrefixOf(fn(&[u8]) -> Vec<u8>),
 }
 
 /// A message of a service, as advertised to other nodes.
@@ -246,6 +259,15 @@ impl<V: Vnode> Registry<V> {
     /// At startup, if the message is not registered yet.
     pub fn deferred<M: Message>(&mut self) -> &mut Self {
         self.kind_of::<M>().is_deferred = true;
+        self
+    }
+
+    /// Declares what a registered command reads. With replicas, its vnode first merges these keys from a quorum, also for a write.
+    ///
+    /// # Panics
+    /// At startup, if the message is not registered yet.
+    pub fn reads<M: Message>(&mut self, keys: ReadSet) -> &mut Self {
+        self.kind_of::<M>().reads = Some(keys);
         self
     }
 

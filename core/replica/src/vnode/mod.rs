@@ -54,7 +54,7 @@ pub use ctx::{Absorbed, DotSource};
 pub use deferred::DeferredReply;
 pub use delta::DeltaState;
 pub use entries::Index;
-pub use handle::{BoxError, Handle, Refusal, Registry, Scan, Storage, Vnode};
+pub use handle::{BoxError, Handle, ReadSet, Refusal, Registry, Scan, Storage, Vnode};
 #[doc(hidden)]
 pub use handle::{CONTROL, MessageSchema, run_handler, service_code};
 #[doc(hidden)]
@@ -66,7 +66,7 @@ pub(crate) use rondel_membership::missed;
 pub use schema::layouts::Layouts;
 #[doc(hidden)]
 pub use service::ErasedService;
-pub use state::{Digest, Merged, Settled, State, Stateless, StoredItem};
+pub use state::{Digest, Merged, Settled, State, Stateless, StoredItem, WithoutItems};
 pub use stateful::{DurableState, ExportPage, Handoff};
 #[doc(hidden)]
 pub use time::{clock::NodeClock, uptime::Uptime};

@@ -79,7 +79,7 @@ pub trait State: Send + 'static {
     /// The item stored for one key.
     type Item: Wire;
 
-    /// Set only by [`Stateless`].
+    /// Set only by [`WithoutItems`].
     #[doc(hidden)]
     const IS_STATELESS: bool = false;
 
@@ -235,7 +235,13 @@ pub trait State: Send + 'static {
 /// Marks a vnode that has no state to replicate or hand off.
 pub trait Stateless: Send + 'static {}
 
-impl<T: Stateless> State for T {
+/// Marks a vnode for which core stores no items. One that [owns its state](super::Handoff) implements this itself.
+pub trait WithoutItems: Send + 'static {}
+
+#[diagnostic::do_not_recommend]
+impl<T: Stateless> WithoutItems for T {}
+
+impl<T: WithoutItems> State for T {
     type Item = ();
 
     const IS_STATELESS: bool = true;

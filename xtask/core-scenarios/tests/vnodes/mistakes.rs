@@ -2,7 +2,12 @@
 
 use super::{SECOND, add_node, simulate};
 use futures_util::future::{join, join_all};
-use rondel_core::{prelude::*, proto::Bytes, ring::position_of, testing::check_handoff};
+use rondel_core::{
+    prelude::*,
+    proto::Bytes,
+    ring::position_of,
+    testing::{check_handoff, check_handoff_against},
+};
 use std::{collections::BTreeMap, panic::catch_unwind, time::Duration};
 
 /// Its `import` ignores removals.
@@ -59,6 +64,51 @@ impl Handoff for Ticks {
     }
 
     fn import(&mut self, _: &[u8], _: Option<()>) -> Result<(), BoxError> {
+        Ok(())
+    }
+}
+
+/// Its `import` drops every total above `limit`.
+struct Totals {
+    totals: BTreeMap<Vec<u8>, u64>,
+    limit: u64,
+}
+
+#[vnode("totals", state = Memory)]
+impl Totals {
+    fn open(limit: &u64, _: Partition) -> Result<Self, BoxError> {
+        Ok(Self { totals: BTreeMap::new(), limit: *limit })
+    }
+
+    #[ask(1)]
+    fn add(&mut self, ctx: &Ctx) {
+        *self.totals.entry(ctx.key().to_vec()).or_default() += 1;
+    }
+
+    #[ask(2)]
+    fn total(&self, ctx: &Ctx) -> u64 {
+        self.totals.get(&ctx.key()[..]).copied().unwrap_or(0)
+    }
+
+    #[ask(3)]
+    fn find_damage(&mut self, ctx: &mut Ctx) {
+        ctx.report_loss();
+    }
+}
+
+impl Handoff for Totals {
+    type Value = u64;
+
+    fn export(&self, from: &[u8], page: &mut ExportPage<u64>) -> Result<(), BoxError> {
+        page.fill(self.totals.range(from.to_vec()..));
+        Ok(())
+    }
+
+    fn import(&mut self, key: &[u8], total: Option<u64>) -> Result<(), BoxError> {
+        match total.filter(|total| *total <= self.limit) {
+            Some(total) => self.totals.insert(key.to_vec(), total),
+            None => self.totals.remove(key),
+        };
         Ok(())
     }
 }
@@ -167,4 +217,35 @@ fn check_handoff_finds_an_import_that_ignores_removals() {
     let panic = catch_unwind(|| check_handoff(1, (), write, async |_, _| Ok(()))).unwrap_err();
     let finding = panic.downcast_ref::<String>().unwrap();
     assert!(finding.contains("`import` keeps `key-"), "{finding}");
+}
+
+#[test]
+fn a_model_finds_the_writes_that_a_move_under_load_loses() {
+    let check = |limit: u64| {
+        let write = async |totals: &Service<Totals>, key: &str| totals.add(key).await;
+        let read = async |totals: &Service<Totals>, key: &str| totals.total(key).await;
+        check_handoff_against(1, limit, write, read, |total| total + 1);
+    };
+    check(u64::MAX);
+
+    let panic = catch_unwind(|| check(0)).unwrap_err();
+    let finding = panic.downcast_ref::<String>().unwrap();
+    assert!(finding.contains("during the Join(3): `export` or `import` loses"), "{finding}");
+}
+
+#[test]
+fn a_sole_copy_that_reports_a_loss_serves_on_and_is_listed() {
+    simulate(
+        1,
+        |node| node.service::<Totals>(u64::MAX),
+        async |cluster| {
+            let node = cluster.node(0).await;
+            let totals = node.service::<Totals>();
+            totals.add("key").await.unwrap();
+            totals.find_damage("key").await.unwrap();
+
+            assert_eq!(totals.total("key").await, Ok(1));
+            assert_eq!(node.operator().vnodes()[0].lost.len(), 1);
+        },
+    );
 }

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
 mod commands;
+mod declarations;
 mod lifecycle;
 mod mistakes;
 mod quorums;

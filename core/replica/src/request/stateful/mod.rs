@@ -29,7 +29,7 @@ use crate::{
 use bytes::Bytes;
 use rondel_proto::{Wire as _, id::Position};
 use std::{
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
@@ -58,7 +58,28 @@ impl<V: Vnode, K> Request<V, K> {
         let kind = self.kind_of(message);
         let Options { frees_room, retry_elsewhere, .. } = self.options;
         let must_reconcile = self.must_reconcile(plan, kind);
+        self.warn_of_idle_options(plan);
         run(Command { shared, plan, message, kind, frees_room, retry_elsewhere, body }, must_reconcile).await
+    }
+
+    /// Logs once for each service that an option has no effect. Released programs set such options, so they are not refused.
+    fn warn_of_idle_options(&self, plan: &Plan) {
+        let Some(service) = self.service.shared.master.stateful_service(plan.service) else { return };
+        let options = &self.options;
+        let option = match options {
+            Options { n: Some(n), .. } if *n != service.kind.n => "`n`: the service declares its replicas",
+            Options { durable: Some(_), .. } => "`durable`: a replica always flushes before it replies",
+            Options { basic_quorum: true, .. } | Options { notfound_ok: false, .. } => {
+                "`basic_quorum` or `notfound_ok`: the command decides what is absent"
+            }
+            Options { retry_elsewhere: true, .. } if !service.kind.is_replicated() => {
+                "`retry_elsewhere`: no other node has the state"
+            }
+            _ => return,
+        };
+        if !service.board.has_warned_of_options.swap(true, Relaxed) {
+            tracing::warn!(service = V::NAME, option, "a command has an option without effect");
+        }
     }
 
     /// Whether the vnode that runs a command needs what a quorum of the replicas has.
@@ -69,7 +90,7 @@ impl<V: Vnode, K> Request<V, K> {
             MessageKind { is_for_partition: true, .. } => strict || need == n,
             _ => true,
         };
-        is_wanted && need > 1
+        (is_wanted || kind.reads.is_some()) && need > 1
     }
 }
 

@@ -1,4 +1,4 @@
-//! The read quorum of a command: brings one replica what a quorum has of the keys that begin with the command's key.
+//! The read quorum of a command: brings one replica what a quorum has of the keys that the command reads.
 
 use super::pull::{NodeFailure, PullPurpose, ReplicaSet};
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
         first_replica::{ASK_AGAIN, Command, SlotOwner, may_lack_writes},
     },
     topology::Topology,
-    vnode::stateful::message::KeyRange,
+    vnode::{ReadSet, stateful::message::KeyRange},
 };
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use std::{sync::Arc, time::Duration};
@@ -27,9 +27,13 @@ struct Responses {
 
 /// Returns the slots whose vnodes now have all that R owners had. Unless the quorum is strict, those that answer suffice.
 pub(super) async fn reconcile(command: &Command<'_>) -> Result<u16, RequestError> {
-    let Command { shared, plan, .. } = *command;
+    let Command { shared, plan, kind, .. } = *command;
     let least = if plan.quorum.strict { plan.quorum.need } else { plan.quorum.owners.max(1) };
-    let range = KeyRange::of_prefix(&plan.at.key);
+    let range = match kind.reads {
+        Some(ReadSet::Key) if !kind.is_for_partition => KeyRange::of_key(&plan.at.key),
+        Some(ReadSet::PrefixOf(prefix_of)) => KeyRange::of_prefix(&prefix_of(&plan.at.key)),
+        _ => KeyRange::of_prefix(&plan.at.key),
+    };
     let mut topology = plan.topology.clone();
     let mut slots = u16::MAX;
     loop {
@@ -104,9 +108,18 @@ async fn ask_owners(
     let mut until = plan.deadline;
     // In a healthy cluster, the first owner runs all writes.
     let mut awaits_first = kind.is_write;
-    while (responses.sums.len() < wanted || awaits_first)
-        && let Ok(Some((owner, sum))) = shared.env.timeout_at(until, pending.next()).await
-    {
+    let mut unanswered = owners.to_vec();
+    while responses.sums.len() < wanted || awaits_first {
+        let next = shared.env.timeout_at(until, pending.next());
+        // Beyond the quorum, an owner is worth waiting for only while it answers probes.
+        let has_quorum = responses.sums.len() >= plan.quorum.need.max(least).into();
+        let next = match unanswered.first() {
+            Some(awaited) if has_quorum => shared.unless_silent(awaited.node, plan.service, next).await,
+            _ => Some(next.await),
+        };
+        let Some(Ok(Some((owner, sum)))) = next else { break };
+
+        unanswered.retain(|other| *other != owner);
         awaits_first &= owners.first() != Some(&owner);
         match sum {
             Ok(sum) => responses.sums.push((owner, sum)),

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     ring::Partition,
-    vnode::{BoxError, ErasedService},
+    vnode::{BoxError, ErasedService, effects::KeyDelta},
 };
 use bytes::Bytes;
 use std::{
@@ -26,7 +26,17 @@ impl Audit {
     }
 
     /// Describes a change that a copy or another replica would miss.
-    pub(super) fn finding(self, vnode: &SlotVnode, named: &[Bytes], may_remove: bool) -> Option<String> {
+    pub(super) fn finding(
+        self,
+        vnode: &SlotVnode,
+        named: &[Bytes],
+        deltas: &[KeyDelta],
+        may_remove: bool,
+    ) -> Option<String> {
+        if deltas.iter().any(|delta| delta.shape != vnode.host.kind.shape) {
+            return Some("has passed `ctx.touch_delta` another type than `Handoff::Value`".into());
+        }
+
         let pages = [self.0, vnode.scan(&[]).ok()?];
         let end = pages.iter().filter_map(|page| page.next.clone()).min();
         let [before, after] =
@@ -39,6 +49,19 @@ impl Audit {
             if !named.iter().any(|named| named == key) {
                 return Some(format!("has changed the key `{shown}` unannounced: name it with `ctx.touch`"));
             }
+            let mut of_key = deltas.iter().filter(|delta| delta.key == key[..]).peekable();
+            let merge = |held: Option<Vec<u8>>, delta: &KeyDelta| match held {
+                Some(held) => vnode.host.merge(&held, &delta.value).ok(),
+                None => Some(delta.value.to_vec()),
+            };
+            let value_in = |state: &BTreeMap<_, Option<Vec<u8>>>| state.get(key).cloned().flatten();
+            if !may_remove
+                && of_key.peek().is_some()
+                && of_key.fold(value_in(&before), merge) != value_in(&after)
+            {
+                return Some(format!("has changed the key `{shown}` by more or less than its deltas"));
+            }
+
             let remedy = "the other replicas will bring it back: store a value that marks it as deleted";
             (!may_remove && !after.contains_key(key))
                 .then(|| format!("has removed the key `{shown}`, and {remedy}"))

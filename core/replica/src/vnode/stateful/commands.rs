@@ -19,7 +19,7 @@ use crate::{
         effects::Effects,
         fence::Fence,
         handle::MessageKind,
-        lifecycle::VnodeEvent,
+        lifecycle::{StateOrigin, VnodeEvent},
         master::core_message,
     },
 };
@@ -77,7 +77,7 @@ impl Operation {
 
 impl Slot {
     /// Tells the slot's copies and its hash tree of a write. One that names no keys may have changed any.
-    fn touch(&mut self, keys: Option<&[Bytes]>) {
+    pub(super) fn touch(&mut self, keys: Option<&[Bytes]>) {
         if let Some(vnode) = &mut self.vnode {
             match keys {
                 Some(keys) => keys.iter().for_each(|key| vnode.tree.invalidate(key)),
@@ -247,6 +247,9 @@ impl StateLane {
             Operation::State(wanted) => self.state_request(id, wanted, &request.key),
             Operation::Sync(partition, wanted) => self.sync_request(id, partition, wanted),
         };
+        if effects.as_ref().is_some_and(|effects| effects.has_lost_writes) {
+            self.heed_loss(id);
+        }
         self.answers.push(Answer { slot: id, message, deadline, outcome, effects, reply });
     }
 
@@ -292,6 +295,7 @@ impl StateLane {
         }
 
         vnode.is_unflushed = true;
+        let deltas = effects.as_mut().map(|effects| std::mem::take(&mut effects.deltas)).unwrap_or_default();
         let mut keys = effects.as_mut().and_then(|effects| effects.touched.take());
         if !kind.is_for_partition {
             keys.get_or_insert_default().push(key);
@@ -304,12 +308,13 @@ impl StateLane {
 
         let is_replicated = host.kind.is_replicated();
         if let Some(audit) = audit.filter(|_| keys.is_some() || is_replicated)
-            && let Some(finding) = audit.finding(vnode, keys.as_deref().unwrap_or_default(), !is_replicated)
+            && let Some(finding) =
+                audit.finding(vnode, keys.as_deref().unwrap_or_default(), &deltas, !is_replicated)
         {
             panic!("`{}` of `{}` {finding}", host.of().name_of(head.message), host.of().name);
         }
 
-        let entries = is_replicated.then(|| keys.iter().flatten().map(|key| vnode.get(key)).collect());
+        let entries = is_replicated.then(|| vnode.changes(keys.as_deref().unwrap_or_default(), &deltas));
         slot.touch(keys.as_deref());
         let entries: Option<Vec<StateEntry>> = entries
             .transpose()
@@ -404,7 +409,7 @@ impl StateLane {
 
         let vnode = slot.opened()?;
         if let Some((audit, keys)) = audit.zip(effects.touched.as_ref())
-            && let Some(finding) = audit.finding(vnode, keys, true)
+            && let Some(finding) = audit.finding(vnode, keys, &[], true)
         {
             panic!("the event {event:?} of `{}` {finding}", host.of().name);
         }
@@ -419,6 +424,13 @@ impl StateLane {
         slot.touch(effects.touched.as_deref());
         self.flush(id)?;
         self.carry_out(id, None, &mut effects);
+
+        // A vnode that reported a loss at each start would never serve.
+        let follows_loss =
+            matches!(event, VnodeEvent::Started(origin) if origin.is_loss() || origin == StateOrigin::Copied);
+        if effects.has_lost_writes && !follows_loss {
+            self.heed_loss(id);
+        }
         Ok(())
     }
 

@@ -71,6 +71,8 @@ pub(super) struct StateLane {
     /// The changes of records that are not durable yet. The lane serves nothing while there are any.
     pub(super) unrecorded: BTreeMap<SlotId, Option<SlotRecord>>,
     pub(super) needs_review: bool,
+    /// The slots whose vnodes have reported a loss since the last review. They serve nothing, and the others go on.
+    pub(super) reported_losses: BTreeSet<SlotId>,
     /// The [doubts](super::StatefulService::doubt) that the slots have heard of.
     pub(super) doubts: u64,
     /// The slot whose state is being divided among its children.
@@ -103,6 +105,7 @@ impl StateLane {
             retired: BTreeSet::new(),
             unrecorded: BTreeMap::new(),
             needs_review: true,
+            reported_losses: BTreeSet::new(),
             doubts: 0,
             splitting: None,
             held: Vec::new(),

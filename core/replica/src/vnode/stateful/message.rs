@@ -124,6 +124,10 @@ pub(crate) enum RangeParts {
 }
 
 impl KeyRange {
+    pub(crate) fn of_key(key: &[u8]) -> Self {
+        Self { from: key.to_vec(), to: Some([key, &[0]].concat()) }
+    }
+
     pub(crate) fn of_prefix(prefix: &[u8]) -> Self {
         let last = prefix.iter().rposition(|byte| *byte < u8::MAX);
         Self { from: prefix.to_vec(), to: last.map(|last| [&prefix[..last], &[prefix[last] + 1]].concat()) }

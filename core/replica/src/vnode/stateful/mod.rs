@@ -43,7 +43,7 @@ use std::{
     path::Path,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Instant,
 };
@@ -70,6 +70,7 @@ pub struct LaneStatus {
     pub(crate) refill_due: Notify,
     /// Notified at each round of anti-entropy.
     pub(crate) comparison_due: Notify,
+    pub(crate) has_warned_of_options: AtomicBool,
     /// How often the node has found that its disk may lack acknowledged writes.
     doubts: AtomicU64,
     /// Whether an earlier run has written the service's files.

@@ -151,7 +151,7 @@ impl StateLane {
         }
 
         let reviewed = self.review(&current).await;
-        self.needs_review = false;
+        self.needs_review = !self.reported_losses.is_empty();
         if let Err(failure) = &reviewed {
             tracing::warn!(%failure, "the vnodes of a lane do not serve");
             self.splitting = None;
@@ -168,6 +168,7 @@ impl StateLane {
         self.topology = Some(topology.clone());
 
         // A loss must be known before the role that depends on it.
+        std::mem::take(&mut self.reported_losses).into_iter().for_each(|id| self.note(id));
         for id in self.ids() {
             self.open(id).await;
             self.learn(topology, id);
@@ -348,6 +349,18 @@ impl StateLane {
                 self.unrecorded.insert(slot.record.id, Some(slot.record));
             }
         }
+    }
+
+    /// Stops a vnode that has reported a loss from serving, until the next review has recorded that and started it again.
+    pub(super) fn heed_loss(&mut self, id: SlotId) {
+        let Some(slot) = self.slots.get_mut(&id) else { return };
+        tracing::warn!(service = self.host.of().name, slot = %id, "a vnode reports that it has lost writes");
+
+        // Hashes and copies may still describe what is gone.
+        slot.touch(None);
+        slot.lose(UntoldLoss::Writes, self.host.kind.is_replicated());
+        self.reported_losses.insert(id);
+        self.needs_review = true;
     }
 
     /// Tells a live vnode where its state has come from.

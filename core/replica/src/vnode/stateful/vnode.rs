@@ -12,12 +12,14 @@ use crate::{
     reply::{Failure, FailureCode},
     vnode::{
         BoxError,
+        effects::KeyDelta,
         lane::context::LaneContext,
         service::{ErasedService, ErasedVnode},
     },
 };
+use bytes::Bytes;
 use rondel_proto::id::Actor;
-use std::{fmt::Display, io, path::PathBuf, sync::Arc};
+use std::{collections::BTreeSet, fmt::Display, io, path::PathBuf, sync::Arc};
 
 /// What all slots of a lane share.
 pub(super) struct Host {
@@ -32,7 +34,7 @@ pub(super) struct Host {
 }
 
 pub(super) struct SlotVnode {
-    host: Arc<Host>,
+    pub(super) host: Arc<Host>,
     pub(super) id: SlotId,
     /// Each opening has its own, since a vnode that has lost writes must not issue their counters again.
     pub(super) actor: Actor,
@@ -173,9 +175,31 @@ impl SlotVnode {
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Result<StateEntry, Failure> {
-        let range = KeyRange { from: key.to_vec(), to: Some([key, &[0]].concat()) };
-        let value = self.export(RawPage::new(range, 1))?.entries.pop().and_then(|entry| entry.value);
-        Ok(StateEntry { position: self.position_of(key), key: key.to_vec(), value })
+        let value =
+            self.export(RawPage::new(KeyRange::of_key(key), 1))?.entries.pop().and_then(|entry| entry.value);
+        Ok(self.entry(key, value))
+    }
+
+    /// Returns what the other replicas must merge after a write to `keys`: the deltas, and the values of the keys without any.
+    pub(super) fn changes(&self, keys: &[Bytes], deltas: &[KeyDelta]) -> Result<Vec<StateEntry>, Failure> {
+        let mut whole = BTreeSet::from_iter(keys);
+        let mut entries = Vec::new();
+        // The replicas would misread a value of another type.
+        if deltas.iter().all(|delta| delta.shape == self.host.kind.shape) {
+            for delta in deltas {
+                whole.remove(&delta.key);
+                entries.push(self.entry(&delta.key, Some(delta.value.to_vec())));
+            }
+        }
+
+        for key in whole {
+            entries.push(self.get(key)?);
+        }
+        Ok(entries)
+    }
+
+    fn entry(&self, key: &[u8], value: Option<Vec<u8>>) -> StateEntry {
+        StateEntry { position: self.position_of(key), key: key.to_vec(), value }
     }
 
     pub(super) fn import(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), Failure> {
