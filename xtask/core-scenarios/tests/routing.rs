@@ -117,6 +117,35 @@ fn a_write_to_a_register_avoids_a_coordinator_that_has_just_failed() {
 }
 
 #[test]
+fn a_repaired_link_that_is_still_relayed_takes_over_when_its_relay_fails() {
+    run(3, async |cluster| {
+        let net = cluster.control().net();
+        let owners = cluster.owners_of(Flag::position(KEY.as_bytes()));
+        let flags = cluster.node(owners[0]).await.registers::<Flag>();
+        let write_for = async |seconds: u32| {
+            for _ in 0..10 * seconds {
+                flags.set(KEY, &Flag {}).await.unwrap();
+                cluster.control().sleep(Duration::from_millis(100)).await;
+            }
+        };
+
+        // After its second cut, a link stays relayed for half a minute.
+        for _ in 0..2 {
+            net.isolate(owners[0], [owners[2]]);
+            write_for(6).await;
+            net.heal();
+            write_for(5).await;
+        }
+        cluster.kill(owners[1]);
+
+        let began = cluster.control().elapsed();
+        flags.set(KEY, &Flag {}).await.unwrap();
+        let took = cluster.control().elapsed() - began;
+        assert!(took <= 2 * BOUND, "the write has taken {took:?}");
+    });
+}
+
+#[test]
 fn a_read_of_a_register_whose_owners_disagree_does_not_wait_for_a_silent_one() {
     run(3, async |cluster| {
         let owners = cluster.owners_of(Flag::position(KEY.as_bytes()));

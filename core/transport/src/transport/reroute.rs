@@ -38,6 +38,8 @@ pub(super) async fn supervise(shared: &Arc<Shared>, remote: &Arc<Remote>, link: 
         let detours = tokio::select! {
             biased;
             () = progress.stalled() => Detours::AnyRelay,
+            // A failed relay takes two peers from this node, so no quorum hides the wait for the watchdog.
+            () = progress.suspected(), if link.is_relayed() => Detours::AnyRelay,
             () = direct_path_restored(shared, remote), if link.is_relayed() => Detours::FreshPort,
         };
         if shared.closing() {

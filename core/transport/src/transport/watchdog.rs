@@ -30,6 +30,8 @@ const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(1);
 /// Consecutive samples without progress after which a connection has stalled. Another route then takes over in about
 /// the time that the failure detector needs for a dead peer.
 const STALLED_AFTER_SAMPLES: u32 = 3;
+/// The pause between the samples of [`Progress::suspected`], beyond a round trip. A peer may delay an acknowledgement by 25 ms.
+const SUSPICION_INTERVAL: Duration = Duration::from_millis(75);
 /// Packet loss is counted over the current period of this many samples, and the one before.
 const SAMPLES_PER_LOSS_PERIOD: u32 = 30;
 
@@ -72,6 +74,7 @@ impl Watchdog {
             acked_at: self.env.now(),
             gaps: 0,
             fruitless_samples: 0,
+            acks_when_suspected: None,
             loss: LossWindow::default(),
         };
         Arc::new(Progress {
@@ -130,6 +133,7 @@ struct ProgressState {
     gaps: u64,
     /// Consecutive samples in which data was outstanding, and next to none of it arrived.
     fruitless_samples: u32,
+    acks_when_suspected: Option<u64>,
     loss: LossWindow,
 }
 
@@ -227,7 +231,31 @@ impl Progress {
         (silence < self.watchdog.idle_timeout).then_some(gaps)
     }
 
+    /// Completes when a packet is unacknowledged for a few round trips. The connection then has stalled until the next acknowledgement.
+    pub(super) async fn suspected(&self) {
+        let env = &self.watchdog.env;
+        let mut before = self.counts();
+        let mut awaits_ack = false;
+        loop {
+            env.sleep((SUSPICION_INTERVAL + self.connection.rtt()) * env.lag().slowdown()).await;
+
+            let counts = self.counts();
+            let is_silent = counts.acks == before.acks;
+            if is_silent && awaits_ack {
+                self.state.lock().acks_when_suspected = Some(counts.acks);
+                return;
+            }
+            awaits_ack = is_silent && counts.sent != before.sent;
+            before = counts;
+        }
+    }
+
     pub(super) fn is_stalled(&self) -> bool {
+        let suspected = self.state.lock().acks_when_suspected;
+        if suspected.is_some_and(|acks| acks == self.counts().acks) {
+            return true;
+        }
+
         let sampled = {
             let state = self.state.lock();
             (state.fruitless_samples >= STALLED_AFTER_SAMPLES).then_some(state.counts)

@@ -57,6 +57,7 @@ pub(crate) struct Phase<'a> {
     pub(super) refusal: Option<Failure>,
     /// A node has failed, and may have acted on the request.
     is_ambiguous: bool,
+    has_lost_connection: bool,
     /// The largest row that an acceptor may report, and the size of one that has exceeded that.
     pub(super) row_limit: RowLimit,
     pub(super) needed_bytes: Option<usize>,
@@ -92,6 +93,7 @@ impl<'a> Phase<'a> {
             ahead: None,
             refusal: None,
             is_ambiguous: false,
+            has_lost_connection: false,
             row_limit: RowLimit::NONE,
             needed_bytes: None,
         }
@@ -170,7 +172,13 @@ impl<'a> Phase<'a> {
             if !is_possible || self.is_preempted || self.ahead.is_some() || self.needed_bytes.is_some() {
                 until = until.min(self.shared.env.now() + WAIT_AFTER_REFUSAL);
             }
-            if !self.next(until).await {
+
+            // The next round may reach that node on a new connection, and then needs no silent one.
+            let is_answered = match self.has_lost_connection {
+                true => self.next_unless_silent(until).await,
+                false => self.next(until).await,
+            };
+            if !is_answered {
                 return false;
             }
         }
@@ -227,6 +235,7 @@ impl<'a> Phase<'a> {
             Ok(Answer::Lost) => self.lost.push(node),
             Err(failure) => {
                 self.is_ambiguous |= is_ambiguous(failure.code);
+                self.has_lost_connection |= failure.code == FailureCode::Disconnected;
                 self.needed_bytes = self.needed_bytes.max(needed_bytes(&failure));
                 if failure.code == FailureCode::Stale {
                     self.ahead = newer_ver(&failure).map(|ver| (node, ver));
