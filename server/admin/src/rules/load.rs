@@ -65,13 +65,16 @@ fn shedding(node: &NodeStatus) -> Option<Finding> {
     Some(finding.about(&node.name))
 }
 
+pub(super) const MEMORY_REMEDY: &str =
+    "send fewer requests for large values at once, allow them a longer timeout, or give the node more memory";
+
 fn memory_shortage(node: &NodeStatus) -> Option<Finding> {
     let refused = Some(node.vitals.as_ref()?.lately.memory_refusals).filter(|refused| *refused > 0)?;
     let finding = Finding::new(
         (Warning, "memory-short"),
         format!("{} had no memory for {} requests in the last five minutes", node.name, HumanCount(refused)),
         "Requests for values of over 128 KiB take turns, so that the node stays within its memory. These waited too long.",
-        "send fewer requests for large values at once, allow them a longer timeout, or give the node more memory",
+        MEMORY_REMEDY,
     );
     Some(finding.about(&node.name))
 }

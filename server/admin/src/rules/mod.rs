@@ -410,6 +410,21 @@ mod tests {
     }
 
     #[test]
+    fn requests_that_fail_for_lack_of_memory_get_that_remedy() {
+        for (memory_refusals, words) in [(1, "start nodes that are down"), (40, "give the node more memory")]
+        {
+            let mut vitals = Vitals::default();
+            (vitals.lately.requests, vitals.lately.failed) = (1_000, 50);
+            vitals.lately.memory_refusals = memory_refusals;
+            let mut status = sound();
+            status.node.vitals = Some(vitals);
+
+            let finding = findings(&status).into_iter().find(|found| found.rule == "requests-fail").unwrap();
+            assert!(finding.remedy.contains(words), "{}", finding.remedy);
+        }
+    }
+
+    #[test]
     fn a_member_that_is_behind_is_told_which_dead_member_may_hold_its_hints() {
         let remedy = |status: &Status| {
             findings(status).into_iter().find(|found| found.rule == "behind").unwrap().remedy

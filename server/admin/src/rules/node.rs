@@ -220,8 +220,13 @@ fn of_vitals(name: &str, vitals: &Vitals) -> Vec<Finding> {
                 HumanCount(lately.requests)
             ),
             "Clients received errors, which name the cause.",
-            "start nodes that are down, free full disks, and correct hooks that `rondel hook list` shows as failing; \
-             otherwise clients may ask for more replicas than are up (PR, PW), or set short timeouts",
+            match lately.memory_refusals * 4 >= lately.failed {
+                true => super::load::MEMORY_REMEDY,
+                false => {
+                    "start nodes that are down, free full disks, and correct hooks that `rondel hook list` shows as failing; \
+                     otherwise clients may ask for more replicas than are up (PR, PW), or set short timeouts"
+                }
+            },
         );
     }
     if lately.turned_away > 0 {
