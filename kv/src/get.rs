@@ -151,7 +151,7 @@ impl Client {
         Ok(self.read_row(&row, props, least_n_val, &options).await?.fetched(options.head))
     }
 
-    /// As [`Client::get`], but returns `None` in place of the result for a large object. The bucket must not be consistent.
+    /// As [`Client::get`], but returns `None` in place of the result for a large object.
     ///
     /// # Errors
     /// As [`Client::get`].
@@ -162,11 +162,18 @@ impl Client {
         key: &[u8],
         options: GetOptions,
     ) -> Result<Option<Option<Fetched>>, GetError> {
-        let read = self.read(bucket, key, &GetOptions { head: true, ..options }).await?;
+        let Located { row, props, least_n_val, .. } = self.buckets.locate(bucket, key)?;
+        if props.is_consistent() {
+            let found = Box::pin(self.read_consistent_outline(&row, &props, &options)).await?;
+            let Some((object, is_outline)) = found else { return Ok(Some(None)) };
+            return Ok((!is_outline).then(|| Some(object.into_fetched(false))));
+        }
+
+        let read = self.read_row(&row, props, least_n_val, &GetOptions { head: true, ..options }).await?;
         Ok((!read.is_outline).then(|| read.fetched(false)))
     }
 
-    /// Reads an object without its values, and returns the length of each sibling's value. The bucket must not be consistent.
+    /// Reads an object without its values, and returns the length of each sibling's value.
     ///
     /// # Errors
     /// As [`Client::get`].
@@ -177,7 +184,16 @@ impl Client {
         key: &[u8],
         options: GetOptions,
     ) -> Result<Option<(Fetched, Vec<u64>)>, GetError> {
-        let read = self.read(bucket, key, &GetOptions { head: true, ..options }).await?;
+        let Located { row, props, least_n_val, .. } = self.buckets.locate(bucket, key)?;
+        if props.is_consistent() {
+            let found = Box::pin(self.read_consistent_outline(&row, &props, &options)).await?;
+            let Some((object, is_outline)) = found else { return Ok(None) };
+            let value = &object.content().value;
+            let length = if is_outline { outline::value_bytes(value) } else { value.len() as u64 };
+            return Ok(Some((object.into_fetched(true), vec![length])));
+        }
+
+        let read = self.read_row(&row, props, least_n_val, &GetOptions { head: true, ..options }).await?;
         let Some((object, fetched)) = read.object().zip(read.fetched(true)) else { return Ok(None) };
 
         let length = |sibling: &Sibling| match outline::value_at(object, sibling.dot) {

@@ -25,14 +25,16 @@ const ROW_HEADER_BYTES: usize = 64;
 
 /// Returns the outline of an object.
 pub(crate) fn outline(object: &ArchivedObject) -> Object {
-    let outlined = |stored: &ArchivedSibling| {
-        let value = stored.content.value.as_slice();
-        let mut sibling = stored.decode_head();
-        sibling.content.value =
-            [&(value.len() as u64).to_le_bytes()[..], blake3::hash(value).as_bytes()].concat();
-        sibling
-    };
-    Object { vector: object.vector.to_vector(), siblings: object.siblings.iter().map(outlined).collect() }
+    let siblings = object.siblings.iter().map(outline_of_sibling).collect();
+    Object { vector: object.vector.to_vector(), siblings }
+}
+
+pub(crate) fn outline_of_sibling(stored: &ArchivedSibling) -> Sibling {
+    let value = stored.content.value.as_slice();
+    let mut sibling = stored.decode_head();
+    sibling.content.value =
+        [&(value.len() as u64).to_le_bytes()[..], blake3::hash(value).as_bytes()].concat();
+    sibling
 }
 
 /// Returns the length of the value that a stand-in replaces.

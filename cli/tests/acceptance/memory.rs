@@ -115,6 +115,10 @@ fn a_large_value_is_held_twice_and_in_a_consistent_write_three_times() {
         assert!(http.put("/types/strong/buckets/b/keys/k?returnbody=true", &[], &value).text() == value);
     });
     check("a consistent get", &mut || assert!(http.get("/types/strong/buckets/b/keys/k").text() == value));
+    check("a consistent head", &mut || {
+        let head = http.ask("HEAD", "/types/strong/buckets/b/keys/k", &[], b"");
+        assert_eq!(head.header("content-length"), value.len().to_string());
+    });
 }
 
 #[test]

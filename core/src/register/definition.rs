@@ -39,6 +39,10 @@ pub trait Register: Wire {
     #[expect(clippy::type_complexity, reason = "an alias would have to be public")]
     const EXPIRES_AT_MS: Option<fn(&Msg<Self>) -> Option<u64>> = None;
 
+    /// Returns a value without its large parts, for [`Registers::get_or_outline`](super::Registers::get_or_outline).
+    #[doc(hidden)]
+    const OUTLINE: Option<fn(&Msg<Self>) -> Self> = None;
+
     /// Registers the type's [`Alter`] operations.
     fn operations(on: &mut Operations<Self>) {
         let _ = on;

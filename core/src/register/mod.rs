@@ -161,6 +161,21 @@ impl<R: Register> Registers<R> {
         }
     }
 
+    /// Reads a small value, or the [outline](Register::OUTLINE) of a large one, and returns whether it is an outline.
+    #[doc(hidden)]
+    pub async fn get_or_outline(&self, key: &[u8]) -> Result<Option<(R, bool)>, RegisterError> {
+        let target = self.target(key)?;
+        let item = request::register::read_as(&self.service.shared, &target, true).await?;
+        let Some(mut item) = item else { return Ok(None) };
+
+        let outline = item.payload.as_mut().filter(|it| it.schema == RegisterVnode::<R>::OUTLINE_SCHEMA);
+        let is_outline = outline.is_some();
+        if let Some(payload) = outline {
+            payload.schema = R::SHAPE;
+        }
+        Ok(versioned::<R>(&item)?.map(|found| (found.value, is_outline)))
+    }
+
     /// As [`Registers::get`], and returns the row of the [`RegisterVnode`].
     #[doc(hidden)]
     pub async fn get_row(&self, key: &[u8]) -> Result<Option<Msg<Item>>, RegisterError> {

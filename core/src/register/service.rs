@@ -19,11 +19,27 @@ use std::{marker::PhantomData, sync::Arc};
 pub struct RegisterVnode<R>(PhantomData<fn() -> R>);
 
 impl<R: Register> RegisterVnode<R> {
+    /// Marks a payload as an outline. Release 0.1.6 sends the value in its place.
+    pub(super) const OUTLINE_SCHEMA: u64 = !R::SHAPE;
+
     /// Returns the value in a row, or `None` for a tombstone or an unreadable value. A single replica's value may never
     /// have been chosen, so confirm it with [`Registers::get_row`](super::Registers::get_row).
     #[must_use]
     pub fn value(row: &Msg<Item>) -> Option<Msg<R>> {
         Item::read_value(row, definition::decode::<R>)?.ok()
+    }
+
+    /// Leaves an envelope, or a value of another shape, as it is.
+    fn outline(row: &Msg<Item>) -> Item {
+        let mut item = row.to_owned();
+        if let Some(payload) = item.payload.as_mut().filter(|payload| payload.schema == R::SHAPE)
+            && let Some(outline) = R::OUTLINE
+            && let Ok(value) = definition::decode::<R>(payload.schema, &payload.bytes)
+        {
+            payload.schema = Self::OUTLINE_SCHEMA;
+            payload.bytes = outline(&value).encode().into();
+        }
+        item
     }
 
     fn expires_at_ms(row: &Msg<Item>) -> Option<u64> {
@@ -73,6 +89,7 @@ impl<R: Register> State for RegisterVnode<R> {
     type Item = Item;
 
     const ENTRIES: u32 = R::INDEX_VERSION;
+    const OUTLINE: Option<fn(&Msg<Item>) -> Item> = Some(Self::outline);
 
     /// Never called: a lane refuses to merge the rows of registers.
     fn merge(_: &Msg<Item>, _: &Msg<Item>) -> Merged<Item> {

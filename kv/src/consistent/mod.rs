@@ -59,11 +59,27 @@ impl Client {
         props: &Props,
         options: &GetOptions,
     ) -> Result<Option<Fetched>, RequestError> {
+        if options.head {
+            let found = self.read_consistent_outline(row, props, options).await?;
+            return Ok(found.map(|(object, _)| object.into_fetched(true)));
+        }
+
         let found = self
             .registers_for(props, options.timeout)?
             .get(row)
             .await
             .map_err(RegisterError::into_request_error)?;
-        Ok(found.map(|found| found.value.into_fetched(options.head)))
+        Ok(found.map(|found| found.value.into_fetched(false)))
+    }
+
+    /// Reads a small object, or the [outline](crate::outline) of a large one, and returns whether it is an outline.
+    pub(crate) async fn read_consistent_outline(
+        &self,
+        row: &[u8],
+        props: &Props,
+        options: &GetOptions,
+    ) -> Result<Option<(ConsistentObject, bool)>, RequestError> {
+        let registers = self.registers_for(props, options.timeout)?;
+        registers.get_or_outline(row).await.map_err(RegisterError::into_request_error)
     }
 }

@@ -7,7 +7,7 @@ use super::{
     touch::ConsistentTouch,
     write::{self, ConsistentWrite, ConsistentWriteWithoutEcho},
 };
-use crate::{content::Content, context::Context, get::Fetched, index, object::Sibling};
+use crate::{content::Content, context::Context, get::Fetched, index, object::Sibling, outline};
 use rondel_core::{
     Cluster,
     causal::{Actor, Dot, Hlc, Incarnation},
@@ -81,6 +81,10 @@ impl Register for ConsistentObject {
     const INDEX_VERSION: u32 = 1;
     const EXPIRES_AT_MS: Option<fn(&Msg<Self>) -> Option<u64>> =
         Some(|value| value.sibling.content.expires_at_ms.as_ref().map(|at_ms| at_ms.to_native()));
+    const OUTLINE: Option<fn(&Msg<Self>) -> Self> = Some(|value| Self {
+        sibling: outline::outline_of_sibling(&value.sibling),
+        ttl_ms: value.ttl_ms.as_ref().map(|ttl_ms| ttl_ms.to_native()),
+    });
 
     fn operations(on: &mut Operations<Self>) {
         on.add::<ConsistentWrite>()

@@ -71,7 +71,7 @@ impl Operation for Get {
     }
 }
 
-/// Reads an object, or returns `None` if it is large. Only plain buckets can tell that in advance.
+/// Reads an object, or returns `None` if it is large. A bucket of CRDTs can't tell that in advance.
 pub(crate) struct GetIfSmall(pub(crate) Get);
 
 impl Operation for GetIfSmall {
@@ -84,7 +84,7 @@ impl Operation for GetIfSmall {
     async fn run(self, on: &Services) -> Result<Self::Answer, Error> {
         let Self(get) = self;
         let props = on.props(&get.bucket)?;
-        if props.datatype.is_some() || props.is_consistent() {
+        if props.datatype.is_some() {
             return Ok(Some(get.run(on).await?.and_then(FoundValue::object)));
         }
         Ok(on.kv.get_if_small(&get.bucket, &get.key, get.reads.in_bucket(&props)?.into()).await?)
@@ -104,7 +104,7 @@ impl Operation for Head {
     async fn run(self, on: &Services) -> Result<Self::Answer, Error> {
         let Self(get) = self;
         let props = on.props(&get.bucket)?;
-        if props.datatype.is_some() || props.is_consistent() {
+        if props.datatype.is_some() {
             return Ok((get.run(on).await?.and_then(FoundValue::object), Vec::new()));
         }
 

@@ -319,7 +319,11 @@ impl VnodeMaster {
             return reply.send(Ok(answer.encode()));
         }
         let memory = JobMemory { limit: RowLimit(head.stand_in), ..memory_of(&head) };
-        self.register_job(topology, (service, at, n), RegisterOp::Vote(action), deadline, reply, memory);
+        let op = match action {
+            Action::Read { with_item: true } if head.flags & flags::OUTLINE != 0 => RegisterOp::ReadOutline,
+            action => RegisterOp::Vote(action),
+        };
+        self.register_job(topology, (service, at, n), op, deadline, reply, memory);
     }
 
     /// Queues an operation on a register. It runs only at the partition version of `topology`.

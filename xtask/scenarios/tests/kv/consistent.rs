@@ -6,7 +6,7 @@ use rondel_core::{
     consensus::Wish,
     node::{Builder, NodeConfig},
     proto::id::RequestId,
-    testing::{CrashMode, Shape, Sim, TestCluster},
+    testing::{CrashMode, Link, Shape, Sim, TestCluster},
 };
 use rondel_kv::{
     Bucket, Client, Condition, Config, ConsistentObject, Content, Context, DeleteOptions, Deleted, Fetched,
@@ -65,6 +65,33 @@ fn exactly_one_of_several_concurrent_writes_succeeds() {
             read = get(&clients[0]).await;
             assert_eq!(texts(read.as_ref()), [winners[0].0]);
         }
+    });
+}
+
+#[test]
+fn a_head_of_a_large_value_reads_its_outline_unless_its_metadata_is_large() {
+    const BYTES: usize = 1 << 20;
+
+    with_consistent_type(1, async |nodes, clients| {
+        // Acceptors that disagree after a loss would make a reader take the whole value.
+        nodes.control().net().set_links(Link::perfect());
+        put(&clients[0], &"v".repeat(BYTES), None).await.unwrap();
+        nodes.control().sleep(Duration::from_secs(2)).await;
+        let mut head = get(&clients[0]).await.unwrap();
+        head.siblings[0].content.value.clear();
+
+        for client in &clients {
+            let found = client.head(&bucket(), b"k", GetOptions::default()).await.unwrap();
+            assert!(found == Some((head.clone(), vec![BYTES as u64])));
+            assert_eq!(client.get_if_small(&bucket(), b"k", GetOptions::default()).await, Ok(None));
+        }
+
+        let user_metadata = vec![(b"name".to_vec(), Some(vec![b'm'; BYTES]))];
+        let content = Content { user_metadata: user_metadata.clone(), ..Content::text("value") };
+        clients[0].put(&bucket(), Some(b"k"), content, replacing(&head)).await.unwrap();
+        let (head, lengths) = clients[1].head(&bucket(), b"k", GetOptions::default()).await.unwrap().unwrap();
+        assert!(head.siblings[0].content.user_metadata == user_metadata);
+        assert_eq!(lengths, [5]);
     });
 }
 

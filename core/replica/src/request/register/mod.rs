@@ -120,7 +120,17 @@ impl Target {
 
 /// Reads a register, including the write of a committed transaction. The item has no envelope.
 pub async fn read(shared: &Arc<Shared>, target: &Target) -> Result<Option<Item>, RegisterError> {
-    let Some(mut item) = read_stored(shared, target).await? else { return Ok(None) };
+    read_as(shared, target, false).await
+}
+
+/// As [`read`]. With `may_outline`, a large item may come as the outline that its service defines.
+#[doc(hidden)]
+pub async fn read_as(
+    shared: &Arc<Shared>,
+    target: &Target,
+    may_outline: bool,
+) -> Result<Option<Item>, RegisterError> {
+    let Some(mut item) = read_row(shared, target, may_outline).await? else { return Ok(None) };
     if let Some(holder) = item.detach().intent.map(|intent| intent.holder) {
         item = shared.registers.intents.read_past(shared, target, item, holder).await?;
     }
@@ -128,25 +138,41 @@ pub async fn read(shared: &Arc<Shared>, target: &Target) -> Result<Option<Item>,
 }
 
 /// Reads a register's row: in one round trip if a majority agrees, and otherwise in a round of its coordinator.
-#[boxed]
 #[doc(hidden)]
 pub async fn read_stored(shared: &Arc<Shared>, target: &Target) -> Result<Option<Item>, RegisterError> {
+    read_row(shared, target, false).await
+}
+
+#[boxed]
+async fn read_row(
+    shared: &Arc<Shared>,
+    target: &Target,
+    may_outline: bool,
+) -> Result<Option<Item>, RegisterError> {
     let started = shared.env.now();
     target.count_arrival(shared);
     let found = async {
         let mut allowance = ReadAllowance::initial(shared, target.service);
+        let mut may_outline = may_outline;
         loop {
             let topology = shared.topology_for_requests().map_err(RequestError::not_serving)?;
             let mut phase = phase::Phase::new(shared, &topology, target);
             phase.row_limit = allowance.limit;
+            phase.accepts_outline = allowance.outlined_bytes.is_some();
             if let Some(found) = quorum_read::read(&topology, &mut phase).await {
                 return Ok(found);
             }
 
+            // A round returns the whole item, so a reader of its outline needs the memory too.
+            let Some(row_bytes) = phase.needed_bytes.max(allowance.outlined_bytes) else { break };
+
             // Waiting for more memory while holding some could deadlock.
-            let Some(row_bytes) = phase.needed_bytes else { break };
             drop((phase, allowance));
-            allowance = Box::pin(ReadAllowance::for_row(shared, row_bytes, target.deadline)).await?;
+            allowance = match may_outline {
+                true => ReadAllowance::for_outline(row_bytes)?,
+                false => Box::pin(ReadAllowance::for_row(shared, row_bytes, target.deadline)).await?,
+            };
+            may_outline = false;
         }
 
         let get = Operation { message: message::GET, body: Bytes::new(), frees_room: true };

@@ -61,6 +61,8 @@ pub(crate) struct Phase<'a> {
     /// The largest row that an acceptor may report, and the size of one that has exceeded that.
     pub(super) row_limit: RowLimit,
     pub(super) needed_bytes: Option<usize>,
+    /// Whether an acceptor that is asked for a large item may report its outline.
+    pub(super) accepts_outline: bool,
 }
 
 impl Encoded {
@@ -96,12 +98,14 @@ impl<'a> Phase<'a> {
             has_lost_connection: false,
             row_limit: RowLimit::NONE,
             needed_bytes: None,
+            accepts_outline: false,
         }
     }
 
     /// Sends a request to those of the nodes that are up. Each is addressed with its slots.
     pub(crate) fn send(&mut self, nodes: &[(NodeId, u16)], request: &Encoded) {
-        self.send_with(nodes, request.message, request.flags, |phase, node, head, reply| {
+        let flags = request.flags | if self.accepts_outline { flags::OUTLINE } else { 0 };
+        self.send_with(nodes, request.message, flags, |phase, node, head, reply| {
             let Target { service, at, .. } = phase.target;
             let outgoing =
                 Outgoing { head, key: at.key.clone(), body: request.body.clone(), deadline: phase.deadline };

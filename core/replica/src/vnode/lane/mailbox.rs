@@ -176,7 +176,9 @@ fn is_client_request(op: &Op) -> bool {
         Op::Message { .. } => true,
         // Transfers between replicas do not set this option.
         Op::Fetch(wanted) => wanted.heedful,
-        Op::Register { op, .. } => matches!(**op, RegisterOp::Vote(Action::Read { .. })),
+        Op::Register { op, .. } => {
+            matches!(**op, RegisterOp::Vote(Action::Read { .. }) | RegisterOp::ReadOutline)
+        }
         _ => false,
     }
 }

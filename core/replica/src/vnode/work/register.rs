@@ -21,6 +21,7 @@ use crate::{
             context::LaneContext,
             key_rows::{After, KeyRows, Reply, Target, When},
         },
+        row_memory::too_large,
     },
 };
 use bytes::Bytes;
@@ -33,6 +34,8 @@ use std::sync::atomic::Ordering::SeqCst;
 pub enum RegisterOp {
     /// A coordinator's request.
     Vote(Action),
+    /// Report the row with the outline of its item.
+    ReadOutline,
     /// Accept an item whose payload holds a delta against the ballot `base`, if the row has that ballot.
     AcceptDelta { base: Ballot, item: Item },
     /// Take another owner's row if its ballot is higher. A key without a row takes it only if the acceptor has
@@ -56,12 +59,13 @@ impl Lane {
         let context = &*self.context;
         let topology = target.topology.ok_or_else(|| Failure::new(FailureCode::NotServing))?;
         let shared = context.acceptors.of(target.service, target.partition);
-        let is_copy = !matches!(op, RegisterOp::Vote(_) | RegisterOp::AcceptDelta { .. });
+        let is_copy = matches!(op, RegisterOp::Copy { .. } | RegisterOp::Purge(_) | RegisterOp::Repair(_));
         let mut acceptor = shared.lock();
         let bounds = acceptor.bounds();
         let mut row = RegisterRow { context, topology, target, rows: &mut *rows };
         let body = match op {
             RegisterOp::Vote(action) => row.vote(&mut acceptor, action)?.encode(),
+            RegisterOp::ReadOutline => row.read_outline(&mut acceptor)?.encode(),
             RegisterOp::AcceptDelta { base, item } => row.accept_delta(&mut acceptor, base, item)?.encode(),
             RegisterOp::Copy { item, collected } => row.copy(item, collected == acceptor.collected())?,
             RegisterOp::Purge(digest) => row.purge(digest)?,
@@ -196,6 +200,21 @@ impl RegisterRow<'_> {
     }
 
     /// Decodes the row. A corrupt one is reported for repair.
+    /// Refuses a large outline as a large row, since its reader has no charge.
+    fn read_outline(&mut self, acceptor: &mut Acceptor) -> Result<Answer, Failure> {
+        let mut answer = self.vote(acceptor, Action::Read { with_item: false })?;
+        if let Answer::Row(report) = &mut answer
+            && let Some((held, _)) = self.held()?
+        {
+            let outline = self.target.service.outline.and_then(|outline| outline(held.bytes()));
+            let small = outline.filter(|outline| outline.len() <= RowBudget::SMALL_BYTES);
+            let item = small.and_then(|outline| Msg::<Item>::from_bytes(outline).ok());
+            let item = item.ok_or_else(|| too_large(held.bytes().len()))?;
+            report.item = Some(item.to_owned().exported(self.context.uptime.now_ms()));
+        }
+        Ok(answer)
+    }
+
     fn held(&self) -> Result<Option<(Msg<Item>, u8)>, Failure> {
         decode(&self.rows.held).inspect_err(|_| _ = self.context.durable.note_damaged(self.target.at.clone()))
     }
