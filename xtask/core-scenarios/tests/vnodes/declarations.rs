@@ -18,12 +18,13 @@ const KEY: &str = "cpu/1";
 
 type Chunk = BTreeMap<u32, Greatest<u64>>;
 type State = Mutex<BTreeMap<Vec<u8>, Chunk>>;
+type StateOfNode = (String, Arc<State>);
 
 /// One node's view of what the vnodes of all nodes hold, which a test can change behind core's back.
 #[derive(Clone, Default)]
 struct Probe {
     node: String,
-    vnodes: Arc<Mutex<Vec<(String, Arc<State>)>>>,
+    vnodes: Arc<Mutex<Vec<StateOfNode>>>,
     starts: Arc<Mutex<Vec<StateOrigin>>>,
 }
 
