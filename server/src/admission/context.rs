@@ -312,7 +312,7 @@ impl RequestContext {
 
         self.covered.fetch_add(traffic.bytes_in + traffic.bytes_out, Relaxed);
         self.count_bandwidth(traffic.bytes_in + traffic.bytes_out);
-        let is_miss = traffic.bytes_out == 0 && self.touched_bytes() == 0;
+        let is_miss = traffic.bytes_in == 0 && traffic.bytes_out == 0;
         self.guard.ledger().add((self.who.name().cloned(), scope.target.clone()), traffic, is_miss);
     }
 
