@@ -16,6 +16,7 @@ mod replica_moves;
 mod row_memory;
 mod sends;
 mod snapshots;
+mod vnode_markers;
 mod vnode_moves;
 mod vnode_repair;
 mod vnode_replicas;
