@@ -14,7 +14,7 @@ pub use crate::{
     vnode::{
         BoxError, CloseReason, Ctx, ExportPage, Handoff, Index, Later, Layouts, Refusal, StateOrigin,
         Storage::{self, Durable, Memory},
-        VnodeEvent,
+        VnodeDirectory, VnodeEvent,
     },
     wire,
 };

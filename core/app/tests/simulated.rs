@@ -13,6 +13,9 @@ mod jobs;
 mod orders;
 #[path = "../examples/sessions.rs"]
 mod sessions;
+#[path = "../../../cli/src/commands/new/vnode/lib.rs.txt"]
+#[expect(unreachable_pub, reason = "it is the library of a new project")]
+mod starter;
 #[path = "../examples/stats/stats.rs"]
 mod stats;
 #[path = "../examples/store/store.rs"]

@@ -23,5 +23,6 @@ pub const TIMERS: &str = "timers";
 pub const TOMBSTONE_GC: &str = "tombstone-gc";
 pub const VNODE_HINTS: &str = "vnode-hints";
 pub const VNODE_LISTING: &str = "vnode-listing";
+pub const VNODE_MARKERS: &str = "vnode-markers";
 pub const VNODE_REFILL: &str = "vnode-refill";
 pub const VNODE_REPAIR: &str = "vnode-repair";

@@ -21,7 +21,7 @@ impl Counter {
     /// [`Refusal::Because`] if the sum would overflow 64 bits, and the errors of [`Ctx::actor`]. The counter is
     /// unchanged.
     pub fn add<I: Wire>(&mut self, amount: u64, ctx: &mut Ctx<'_, I>) -> Result<u64, Refusal> {
-        let actor = ctx.actor()?;
+        let actor = ctx.actor_among(self.by.keys().copied())?;
         let sum = self.by.values().try_fold(amount, |sum, by| sum.checked_add(*by));
         let sum = sum.ok_or_else(|| Refusal::Because("the counter is full".into()))?;
         *self.by.entry(actor).or_default() += amount;

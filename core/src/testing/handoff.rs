@@ -1,16 +1,15 @@
 //! Tests a vnode's [`Handoff`] in a simulated cluster.
 
-use super::{Link, Shape, Sim, TestCluster};
+use super::{CrashMode, Link, Shape, Sim, TestCluster};
 use crate::{
     request::{RequestError, Service},
-    vnode::{BoxError, Handoff, stateful::check_callbacks},
+    vnode::{BoxError, Handoff, VnodeDirectory, stateful::check_callbacks},
 };
 use futures_util::future::join;
 use std::{
     cell::{Cell, RefCell},
     fmt::Debug,
-    fs, iter,
-    path::Path,
+    iter,
     time::Duration,
 };
 
@@ -27,16 +26,18 @@ enum Change {
     Split(u32),
     Kill(u32),
     RollingRestart,
+    /// All nodes lose their power at once.
+    PowerFailure,
 }
 
-/// Checks that a vnode's state survives joins, leaves, splits and restarts.
+/// Checks that a vnode's state survives joins, leaves, splits and restarts, and on disk also a power failure.
 ///
 /// `write` changes a key, and `read` returns all that the vnode knows of one. The check writes while it changes the cluster and
 /// kills nodes. In between it pauses the writes, and compares all reads before and after a change.
 ///
 /// # Panics
 /// With the key, if a read changes because `export` or `import` has omitted something, if `import` ignores a removal, if
-/// `flush` does not save it, or if a handler changes a key that it has not named with [`Ctx::touch`](crate::vnode::Ctx::touch). The
+/// `flush` does not save or sync it, or if a handler changes a key that it has not named with [`Ctx::touch`](crate::vnode::Ctx::touch). The
 /// seed reproduces the failure.
 pub fn check_handoff<V: Handoff, W, R: PartialEq + Debug>(
     seed: u64,
@@ -174,6 +175,18 @@ fn check<V: Handoff, W, R: PartialEq + Debug>(
                 );
             }
         }
+
+        if survives::<V>(&cluster, Change::PowerFailure) {
+            write_all(true).await;
+            let before = read_all().await;
+            perform(&cluster, Change::PowerFailure).await;
+            for ((key, before), after) in keys.iter().zip(before).zip(read_all().await) {
+                assert!(
+                    before == after,
+                    "seed {seed}: `{key}` read {before:?} before a power failure, and {after:?} after it: `flush` does not sync it"
+                );
+            }
+        }
     }));
 }
 
@@ -181,7 +194,11 @@ fn check<V: Handoff, W, R: PartialEq + Debug>(
 fn survives<V: Handoff>(cluster: &TestCluster, change: Change) -> bool {
     let node = cluster.running(0).expect("node 0 stays");
     let kind = node.shared().master.services[node.service::<V>().index].stateful.clone();
-    !matches!(change, Change::Kill(_)) || kind.is_some_and(|kind| kind.is_durable() || kind.is_replicated())
+    match change {
+        Change::Kill(_) => kind.is_some_and(|kind| kind.is_durable() || kind.is_replicated()),
+        Change::PowerFailure => kind.is_some_and(|kind| kind.is_durable()),
+        _ => true,
+    }
 }
 
 /// Tries the callbacks on copies of the cluster's entries. In the cluster, moves rarely send a removal, and replicas make up for
@@ -197,10 +214,8 @@ async fn check_copies<V: Handoff>(cluster: &TestCluster) -> Result<(), BoxError>
         let deadline = shared.env.now() + SCAN_MAX;
         let page = shared.scan_slot(&topology, (service, partition, owner), Vec::new(), deadline).await?;
 
-        let directory = shared.env.disk().real_directory(Path::new("/copies"))?;
-        fs::create_dir_all(&directory)?;
+        let directory = VnodeDirectory::at(shared.env.disk(), "/copies".into())?;
         check_callbacks(&shared.master.services[service], (partition, &directory), &page.entries)?;
-        fs::remove_dir_all(&directory)?;
     }
     Ok(())
 }
@@ -216,6 +231,11 @@ async fn perform(cluster: &TestCluster, change: Change) {
         Change::Split(partitions) => cluster.split(partitions).await.map(drop),
         Change::Kill(node) => {
             cluster.restart(node);
+            Ok(())
+        }
+        Change::PowerFailure => {
+            cluster.nodes().into_iter().for_each(|node| cluster.crash(node, CrashMode::LoseAll));
+            cluster.nodes().into_iter().for_each(|node| cluster.start(node));
             Ok(())
         }
         Change::RollingRestart => {

@@ -130,8 +130,9 @@ pub fn table(attribute: TokenStream, block: TokenStream) -> TokenStream {
 /// | argument | the vnode's fields |
 /// |---|---|
 /// | `state = Memory` | move with the partition. The type implements `Handoff` |
-/// | `state = Durable` | too, and `open` also takes `directory: &Path`. The block has `fn flush(&mut self) -> Result<(), BoxError>` |
+/// | `state = Durable` | too, and `open` also takes `directory: &VnodeDirectory`, or a `&Path`. The block has `fn flush(&mut self) -> Result<(), BoxError>` |
 /// | `n = 3` | have replicas. `Handoff::Value` is `Mergeable` |
+/// | `marker = function` | lose the values for which `fn(&Value) -> bool` holds, once all replicas have had them for a day |
 /// | `state = Cache`, or none | are dropped when the partition moves |
 #[proc_macro_attribute]
 pub fn vnode(attribute: TokenStream, block: TokenStream) -> TokenStream {

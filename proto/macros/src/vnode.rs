@@ -18,6 +18,8 @@ pub(crate) struct VnodeArgs {
     n: Option<LitInt>,
     /// The function that places a key on the ring.
     position: Option<Path>,
+    /// The function that recognises the marker of a removed key.
+    marker: Option<Path>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -29,11 +31,12 @@ enum StateKind {
 
 impl Parse for VnodeArgs {
     fn parse(input: ParseStream<'_>) -> Result<Self> {
-        let mut args = Self { name: parse_name(input, "vnode")?, state: None, n: None, position: None };
+        let mut args =
+            Self { name: parse_name(input, "vnode")?, state: None, n: None, position: None, marker: None };
         while input.parse::<Option<Token![,]>>()?.is_some() && !input.is_empty() {
             let argument: Ident = input.parse()?;
-            if argument != "state" && argument != "n" && argument != "position" {
-                return Err(Error::new_spanned(argument, "expected `state`, `n` or `position`"));
+            if !["state", "n", "position", "marker"].iter().any(|name| argument == name) {
+                return Err(Error::new_spanned(argument, "expected `state`, `n`, `position` or `marker`"));
             }
             input.parse::<Token![=]>()?;
             if argument == "n" {
@@ -42,6 +45,10 @@ impl Parse for VnodeArgs {
             }
             if argument == "position" {
                 args.position = Some(input.parse()?);
+                continue;
+            }
+            if argument == "marker" {
+                args.marker = Some(input.parse()?);
                 continue;
             }
 
@@ -54,6 +61,12 @@ impl Parse for VnodeArgs {
             });
         }
 
+        if let Some(marker) = args.marker.as_ref().filter(|_| !args.is_replicated()) {
+            return Err(Error::new_spanned(
+                marker,
+                "`marker` needs replicas, such as `n = 3`: a sole copy can remove its keys",
+            ));
+        }
         match &args.n {
             Some(n) if !args.owns_state() => {
                 Err(Error::new_spanned(n, "`n` needs `state = Memory` or `state = Durable`"))
@@ -71,6 +84,10 @@ impl VnodeArgs {
         matches!(self.state, Some(StateKind::Memory | StateKind::Durable))
     }
 
+    fn is_replicated(&self) -> bool {
+        self.n.as_ref().is_some_and(|n| n.base10_digits() != "1")
+    }
+
     /// Generates the registration of the state on the registry `on`.
     fn registration(&self) -> TokenStream {
         let state = match self.state {
@@ -78,8 +95,9 @@ impl VnodeArgs {
             Some(StateKind::Durable) => quote! { on.state_on_disk(); },
             Some(StateKind::Cache) | None => TokenStream::new(),
         };
-        let n = self.n.iter().filter(|n| n.base10_digits() != "1");
-        quote! { #state #( on.replicas(#n); )* }
+        let n = self.n.iter().filter(|_| self.is_replicated());
+        let marker = self.marker.iter();
+        quote! { #state #( on.replicas(#n); )* #( on.markers(#marker); )* }
     }
 }
 
@@ -175,7 +193,7 @@ fn take_read_sets(args: &VnodeArgs, calls: &Calls, block: &mut ItemImpl) -> Resu
         let attribute = method.attrs.remove(place);
 
         let call = calls.all.iter().find(|call| call.name == method.sig.ident);
-        let Some(call) = call.filter(|_| args.n.as_ref().is_some_and(|n| n.base10_digits() != "1")) else {
+        let Some(call) = call.filter(|_| args.is_replicated()) else {
             return Err(Error::new_spanned(
                 attribute,
                 "`#[reads]` is for a command of a vnode with replicas, such as `n = 3`",
@@ -245,20 +263,25 @@ fn needs_directory() -> TokenStream {
 fn durable_state(of: &Ident, block: &ItemImpl) -> Result<TokenStream> {
     let open = method(block, &format_ident!("open")).filter(|open| open.sig.inputs.len() == 3);
     let Some((open, flush)) = open.zip(method(block, &format_ident!("flush"))) else {
-        let why = "`state = Durable` needs `fn open(config: &Config, partition: Partition, directory: &Path) -> \
+        let why = "`state = Durable` needs `fn open(config: &Config, partition: Partition, directory: &VnodeDirectory) -> \
                    Result<Self, BoxError>` and `fn flush(&mut self) -> Result<(), BoxError>` in this block";
         return Err(Error::new_spanned(of, why));
     };
 
     let core = quote! { ::rondel_core };
+    let directory = &open.sig.inputs[2];
+    let (constructor, directory) = match quote! { #directory }.to_string().ends_with("VnodeDirectory") {
+        true => (quote! { open_with }, quote! { #core::vnode::VnodeDirectory }),
+        false => (quote! { open_in }, quote! { ::std::path::Path }),
+    };
     let open = &open.sig.ident;
     let flush = &flush.sig.ident;
     Ok(quote! {
         impl #core::vnode::DurableState for #of {
-            fn open_in(
+            fn #constructor(
                 config: &Self::Config,
                 partition: #core::ring::Partition,
-                directory: &::std::path::Path,
+                directory: &#directory,
             ) -> ::core::result::Result<Self, #core::vnode::BoxError> {
                 <#of>::#open(config, partition, directory)
             }

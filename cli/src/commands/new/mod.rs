@@ -47,7 +47,7 @@ pub(crate) struct Options {
     /// Take `rondel-core` from a git repository
     #[arg(long, value_name = "URL")]
     git: Option<String>,
-    /// Begin with a vnode that keeps its state in memory, in place of an entity
+    /// Begin with a vnode that has replicas and a disk, in place of an entity
     #[arg(long)]
     vnode: bool,
 }
@@ -93,7 +93,7 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     }
 
     let subject = match options.vnode {
-        true => "statistics that the vnodes of several nodes keep in memory",
+        true => "statistics that the vnodes of three nodes keep on their disks",
         false => "a counter for each word, replicated on several nodes",
     };
     Ok(output.report(&ProjectReport { dir: dir.clone(), subject })?)

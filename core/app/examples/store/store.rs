@@ -1,12 +1,15 @@
 //! A key-value store with three replicas. Each vnode keeps its keys in a redb file of its own.
 
-use redb::{Database, ReadableTable as _, TableDefinition, WriteTransaction};
+use redb::{BackendError, Database, ReadableTable as _, StorageBackend, TableDefinition, WriteTransaction};
 use rondel_core::{
+    env::File,
     prelude::*,
     proto::{Msg, Wire as _},
 };
-use std::path::Path;
+use std::sync::Arc;
 
+const FILE: &str = "store.redb";
+const NEW_FILE: &str = "store.redb.new";
 const VALUES: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("values");
 /// A node has many vnodes, so each gets a small cache.
 const CACHE_BYTES: usize = 1 << 20;
@@ -20,11 +23,26 @@ pub(crate) struct Store {
     database: Database,
 }
 
-#[vnode("store", state = Durable, n = 3)]
+/// Gives redb a file of core's, so that the simulator's power failures reach it.
+#[derive(Debug)]
+struct RedbFile(Arc<dyn File>);
+
+#[vnode("store", state = Durable, n = 3, marker = is_deleted)]
 impl Store {
-    fn open((): &(), _: Partition, directory: &Path) -> Result<Self, BoxError> {
-        let database =
-            Database::builder().set_cache_size(CACHE_BYTES).create(directory.join("store.redb"))?;
+    fn open((): &(), _: Partition, directory: &VnodeDirectory) -> Result<Self, BoxError> {
+        let open = |name| -> Result<Database, BoxError> {
+            let file = RedbFile(directory.open(name)?);
+            Ok(Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(file)?)
+        };
+
+        // redb can't open a file whose creation a power failure has interrupted.
+        if !directory.list()?.iter().any(|name| name == FILE) {
+            directory.remove(NEW_FILE)?;
+            drop(open(NEW_FILE)?);
+            directory.rename(NEW_FILE, FILE)?;
+        }
+
+        let database = open(FILE)?;
         Ok(Self { changes: Some(database.begin_write()?), database })
     }
 
@@ -80,6 +98,32 @@ impl Handoff for Store {
         };
         Ok(())
     }
+}
+
+impl StorageBackend for RedbFile {
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.0.len()?)
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.0.read_at(offset, out)?)
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(self.0.write_at(offset, data)?)
+    }
+
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.0.set_len(len)?)
+    }
+
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.0.sync()?)
+    }
+}
+
+fn is_deleted(value: &Value) -> bool {
+    value.get().is_none_or(Option::is_none)
 }
 
 fn decode(stored: &[u8]) -> Result<Value, BoxError> {

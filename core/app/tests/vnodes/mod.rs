@@ -1,10 +1,11 @@
 //! The examples whose vnodes own their state, in a simulated cluster.
 
 use crate::{
+    starter,
     stats::{Stats, StatsCalls as _},
     store::{Store, StoreCalls as _},
 };
-use rondel_core::testing::check_handoff;
+use rondel_core::testing::{check_handoff, check_handoff_against};
 
 #[test]
 fn statistics_survive_their_handoff() {
@@ -27,8 +28,15 @@ fn the_store_survives_its_handoff() {
 }
 
 #[test]
-fn the_guide_and_the_starter_project_show_the_statistics_as_they_are() {
-    let example = include_str!("../../examples/stats/stats.rs").replace("pub(crate) ", "pub ");
-    assert!(include_str!("../../../../docs/building/vnodes.md").contains(&example));
-    assert_eq!(include_str!("../../../../cli/src/commands/new/vnode/lib.rs.txt"), example);
+fn the_vnode_of_the_starter_project_is_that_of_the_guide_and_survives_its_handoff() {
+    let source = include_str!("../../../../cli/src/commands/new/vnode/lib.rs.txt");
+    assert!(include_str!("../../../../docs/building/vnodes.md").contains(source));
+
+    check_handoff_against::<starter::Stats, _, _>(
+        1,
+        (),
+        async |stats, key| starter::StatsCalls::record(stats, key, 5).await,
+        async |stats, key| Ok(starter::StatsCalls::stat(stats, key).await?.sum.get()),
+        |sum| sum + 5,
+    );
 }

@@ -7,6 +7,7 @@
 
 pub mod compare;
 pub mod exchange;
+pub mod markers;
 pub mod raise;
 pub mod roots;
 pub mod split;

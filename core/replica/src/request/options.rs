@@ -149,7 +149,7 @@ pub enum RequestError {
     },
     /// The outcome of the update is unknown, for example because the coordinator was lost.
     #[error(
-        "the coordinator was lost; whether the update was done is unknown: read the key before trying again"
+        "the coordinator was lost or too slow; whether the update was done is unknown: read the key before trying again"
     )]
     Unknown,
     /// The request is a duplicate. Its write has reached a quorum again, but the original reply is no longer known.

@@ -1,6 +1,6 @@
 //! Commands to a partition, and coverage queries over all vnodes.
 
-use super::{Plan, Request, RequestError, Service, checked, decode};
+use super::{Plan, Request, RequestError, Requirement, Service, checked, decode};
 use crate::{
     env::BoxFuture,
     reply::{Failure, FailureCode},
@@ -56,10 +56,12 @@ impl<V: Vnode, R> PartitionCommand<V, R> {
         self.service.request([], AtPartition(self.command, partition))
     }
 
-    /// Asks one vnode of every partition, and returns their replies in ring order. The command must only read.
+    /// Runs the command on one vnode of every partition, and returns their replies in ring order.
     ///
     /// Each position of the ring is answered exactly once, or the query fails. The replies are no snapshot: each
     /// describes its partition at some moment during the query.
+    ///
+    /// A write goes on to the other replicas as any does. After an error, it may have run in some partitions.
     #[doc(alias = "coverage query")]
     pub fn cover(self) -> Request<V, Cover<R>> {
         self.service.request([], Cover(self.command))
@@ -85,17 +87,12 @@ impl<V: Vnode, K> Request<V, K> {
         Ok(decode::<R>(reply)?.to_owned())
     }
 
-    fn check_command<R>(&self, command: &Encoded<R>, may_write: bool) -> Result<(), RequestError> {
+    fn check_command<R>(&self, command: &Encoded<R>) -> Result<(), RequestError> {
         let name = command.name;
-        match self.kind_of(command.message) {
-            kind if !kind.is_for_partition => Err(RequestError::Refused(format!(
-                "`{name}` needs a key: register it with `partition` to omit that"
-            ))),
-            kind if kind.is_write && !may_write => Err(RequestError::Refused(format!(
-                "`{name}` is a write, which `cover` might repeat: send it with `at`"
-            ))),
-            _ => Ok(()),
+        if self.kind_of(command.message).is_for_partition {
+            return Ok(());
         }
+        Err(RequestError::Refused(format!("`{name}` needs a key: register it with `partition` to omit that")))
     }
 
     fn ring_size(&self) -> Result<Bits, RequestError> {
@@ -110,7 +107,7 @@ impl<V: Vnode, R: Wire> IntoFuture for Request<V, AtPartition<R>> {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let AtPartition(command, partition) = &self.kind;
-            self.check_command(command, true)?;
+            self.check_command(command)?;
             let plan = self.plan()?;
             let bits = plan.topology.placement().bits;
             if partition.bits() != bits {
@@ -130,8 +127,12 @@ impl<V: Vnode, R: Wire> IntoFuture for Request<V, Cover<R>> {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            self.check_command(&self.kind.0, false)?;
-            self.timed(self.cover(self.plan()?)).await
+            self.check_command(&self.kind.0)?;
+            let plan = self.plan()?;
+            match self.kind_of(self.kind.0.message).is_write {
+                true => self.timed(self.cover_write(plan)).await,
+                false => self.timed(self.cover(plan)).await,
+            }
         })
     }
 }
@@ -148,6 +149,51 @@ impl<V: Vnode, R: Wire> Request<V, Cover<R>> {
                 return replies;
             }
             plan.topology = self.service.topology()?;
+        }
+    }
+
+    /// Runs a write at most once for each position. After a split, only the children of partitions that have refused it get it.
+    async fn cover_write(&self, mut plan: Plan) -> Result<Vec<R>, RequestError> {
+        let mut replies = Vec::new();
+        let mut errors = Vec::new();
+        let mut left = Vec::from_iter(plan.topology.placement().bits.partitions());
+        while !left.is_empty() {
+            let asked = Vec::from_iter(left.iter().map(|partition| self.cover_one(&plan, *partition)));
+            let outcomes: Vec<_> = stream::iter(asked).buffered(ASKED_AT_ONCE).collect().await;
+
+            plan.topology = self.service.topology().unwrap_or(plan.topology);
+            let bits = plan.topology.placement().bits;
+            for (partition, outcome) in std::mem::take(&mut left).into_iter().zip(outcomes) {
+                match outcome {
+                    Ok(reply) => replies.push((partition.first(), reply)),
+                    Err(error) if error.nothing_was_done() && partition.bits() != bits => {
+                        left.extend(partition.overlapping(bits));
+                    }
+                    Err(error) => errors.push(error),
+                }
+            }
+        }
+
+        match errors.into_iter().min_by_key(RequestError::nothing_was_done) {
+            // The caller must not conclude that no partition has run the write.
+            Some(error) if error.nothing_was_done() && !replies.is_empty() => {
+                let failure = Failure::because(
+                    FailureCode::NotServing,
+                    format_args!("only some partitions have run it: {error}"),
+                );
+                let failures = vec![(self.service.shared.me, failure)];
+                Err(RequestError::Unmet {
+                    requirement: Requirement::Need,
+                    need: plan.quorum.need,
+                    have: 0,
+                    failures,
+                })
+            }
+            Some(error) => Err(error),
+            None => {
+                replies.sort_by_key(|(position, _)| *position);
+                Ok(replies.into_iter().map(|(_, reply)| reply).collect())
+            }
         }
     }
 

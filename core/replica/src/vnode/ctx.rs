@@ -30,6 +30,9 @@ use std::{
     },
 };
 
+/// The bits of a birth from here on count how often a vnode has [renewed](DotSource::renew) its actor.
+const RENEWAL: u64 = 1 << 48;
+
 /// The in-memory counter of a store's incarnation, which supplies births and dots (docs/internals/version-vectors.md).
 #[derive(Debug)]
 #[doc(hidden)]
@@ -57,6 +60,11 @@ impl DotSource {
 
     pub(crate) fn new_actor(&self) -> Actor {
         self.actor(None)
+    }
+
+    /// Returns the successor of a vnode's actor, which has no totals in any value.
+    pub(crate) fn renew(&self, actor: Actor) -> Actor {
+        actor.birth.checked_add(RENEWAL).map_or_else(|| self.new_actor(), |birth| Actor { birth, ..actor })
     }
 
     /// Returns the row's actor if this incarnation created it, and otherwise a new one.
@@ -305,12 +313,20 @@ impl<I: Wire> Ctx<'_, I> {
         Ok(actor)
     }
 
+    /// As [`Ctx::actor`], but prefers one of its predecessors that the value has, so that renewals make no value grow.
+    #[doc(hidden)]
+    pub fn actor_among(&mut self, mut known: impl Iterator<Item = Actor>) -> Result<Actor, Refusal> {
+        let actor = self.actor()?;
+        Ok(known.find(|other| original(*other) == original(actor)).unwrap_or(actor))
+    }
+
     /// Issues a new, unique dot for this key.
     ///
     /// # Errors
     /// As [`Ctx::actor`].
     pub fn dot(&mut self) -> Result<Dot, Refusal> {
-        let actor = self.actor()?;
+        // The counter never repeats, so dots need no renewal.
+        let actor = original(self.actor()?);
         Ok(Dot { actor, counter: self.dots.next() })
     }
 
@@ -343,6 +359,11 @@ impl<I: Wire> Ctx<'_, I> {
             Refusal::Because("the key has a later write".into())
         })
     }
+}
+
+/// Returns the actor before all its renewals.
+fn original(actor: Actor) -> Actor {
+    Actor { birth: actor.birth % RENEWAL, ..actor }
 }
 
 fn read_item<I: Wire>(bytes: Bytes) -> StoredItem<I> {

@@ -67,7 +67,7 @@ pub use schema::layouts::Layouts;
 #[doc(hidden)]
 pub use service::ErasedService;
 pub use state::{Digest, Merged, Settled, State, Stateless, StoredItem, WithoutItems};
-pub use stateful::{DurableState, ExportPage, Handoff};
+pub use stateful::{DurableState, ExportPage, Handoff, VnodeDirectory};
 #[doc(hidden)]
 pub use time::{clock::NodeClock, uptime::Uptime};
 #[doc(hidden)]

@@ -12,6 +12,7 @@
 use crate::{
     cause::Cause,
     dispatch::{KnownBatchCounts, Shared},
+    handoff::stateful::hints,
     membership::{DataDir, gossip::BATCHES_UNKNOWN},
     node::{Node, peers::control::control_code},
     overload::fan_out,
@@ -128,6 +129,11 @@ impl Node {
         }
         past.missed = had;
         tracing::warn!(node = %me.node, has, had, "this node's store has fewer batches than it had");
+        // A store that has only failed is as recent as its node's last answer.
+        if had - has < FAILED_LEAD / 2 {
+            hints::discard_stale(&self.shared).await;
+        }
+
         // Once the lost range is durable, the rebuild survives a restart.
         let noted = self.become_unconfirmed().await && self.take_for_a_gap(topology).await;
         if noted

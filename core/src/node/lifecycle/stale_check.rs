@@ -9,6 +9,7 @@ use crate::{
         stale_replica::{self, QuarantineAction},
         tombstones,
     },
+    handoff::stateful::hints,
     node::{Cluster, Node, Operator},
     overload::fan_out,
     register::SalvageOutcome,
@@ -136,6 +137,7 @@ impl Node {
             "this node's data predates a tombstone garbage collection: it is compared with the other replicas before \
              the node serves"
         );
+        hints::discard_stale(&self.shared).await;
         self.become_unconfirmed().await;
         self.take_for_a_gap(topology).await;
         self.shared.gc.progress.set_in_stale_check(true);

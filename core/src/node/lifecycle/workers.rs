@@ -107,6 +107,11 @@ impl Node {
             self.start_worker(names::VNODE_REPAIR, move |node| {
                 anti_entropy::vnodes::run(node.shared.clone(), index)
             });
+            if service.kind.has_markers() {
+                self.start_worker(names::VNODE_MARKERS, move |node| {
+                    anti_entropy::markers::run(node.shared.clone(), index)
+                });
+            }
         }
     }
 

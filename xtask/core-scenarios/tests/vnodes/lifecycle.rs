@@ -105,7 +105,8 @@ fn a_partition_ticks_and_takes_commands() {
         ticker.reset().at(partition).await.unwrap();
         cluster.control().sleep(10 * SECOND).await;
         assert!(matches!(ticker.ticks().at(partition).await, Ok(9..=11)));
-        assert!(ticker.reset().cover().await.unwrap_err().to_string().contains("is a write"));
+        assert_eq!(ticker.reset().cover().await.unwrap().len(), 16);
+        assert_eq!(ticker.ticks().at(partition).await, Ok(0));
 
         cluster.split(32).await.unwrap();
         cluster.settle().await.unwrap();

@@ -5,6 +5,7 @@
 mod commands;
 mod declarations;
 mod lifecycle;
+mod markers;
 mod mistakes;
 mod quorums;
 mod repair;

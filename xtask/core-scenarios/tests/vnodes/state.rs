@@ -257,6 +257,11 @@ fn partition_writes_that_name_no_keys_count_once_through_moves_and_splits() {
 
         let visits = std::cell::Cell::new(0);
         let step = async |client: u32| {
+            if client == 0 {
+                let replies = service.visit().cover().await.unwrap();
+                return visits.set(visits.get() + replies.len());
+            }
+
             let partitions = node.partitions();
             match service.visit().at(partitions[(visits.get() + client as usize) % partitions.len()]).await {
                 Ok(()) => visits.set(visits.get() + 1),

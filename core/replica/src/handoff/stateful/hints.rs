@@ -5,6 +5,7 @@ use crate::{
     dispatch::Shared,
     reply::{Failure, FailureCode},
     request::stateful::merge_into,
+    store::Write,
     table_pages::TablePages,
     topology::Topology,
     vnode::{
@@ -14,7 +15,11 @@ use crate::{
     worker_names,
 };
 use rondel_proto::id::NodeId;
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 const BATCH_ROWS: usize = 512;
@@ -33,6 +38,21 @@ pub async fn count(shared: &Shared, topology: &Topology) {
             }
         }
         publish(shared, topology, service);
+    }
+}
+
+/// Tells the services with markers that the data directory is an older copy, and removes their hints. Those could bring back a
+/// removed key, and their writes are also on the owner that has run them.
+pub async fn discard_stale(shared: &Shared) {
+    for service in shared.master.stateful.iter().filter(|service| service.kind.has_markers()) {
+        service.board.is_stale.store(true, Ordering::Release);
+
+        let table = state_hints_table(shared.master.services[service.index].code);
+        let mut pages = TablePages::all(table).with_page_size(BATCH_ROWS, BATCH_BYTES);
+        // A store that fails takes the node out of service.
+        while let Ok(Some(rows)) = pages.next_unpaced(&*shared.durable).await {
+            _ = shared.durable.apply(rows.into_iter().map(|(at, _)| Write { at, value: None }).collect());
+        }
     }
 }
 

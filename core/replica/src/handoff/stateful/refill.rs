@@ -6,12 +6,18 @@ use crate::{
     reply::{Failure, FailureCode},
     request::{
         first_replica::{SlotOwner, owners_of},
-        stateful::merge_into,
+        stateful::{
+            merge_into,
+            pull::{PullPurpose, ReplicaSet},
+        },
     },
     topology::Topology,
     vnode::{
         StateOrigin,
-        stateful::{LaneOp, SlotCondition, SlotId, StatefulService, message::bytes_of},
+        stateful::{
+            LaneOp, SlotCondition, SlotId, StatefulService,
+            message::{SyncRequest, bytes_of},
+        },
     },
     worker_names,
 };
@@ -36,6 +42,11 @@ pub async fn run(shared: Arc<Shared>, service: usize) {
             began = shared.env.now();
             continue;
         };
+
+        // Only this run knows which replicas are stale, and copying them all may take long.
+        for id in &due {
+            empty_if_stale(&shared, &topology, service, *id).await;
+        }
 
         let skips_down = shared.env.now() >= began + DOWN_OWNER_WAIT;
         let refills =
@@ -70,6 +81,7 @@ async fn refill(
         return Err(Failure::because(FailureCode::Unreachable, topology.name_of(owner.node)));
     }
 
+    empty_if_stale(shared, topology, service, id).await;
     let mut whole = 0;
     for owner in &up {
         match copy(shared, topology, service, id, *owner).await {
@@ -85,6 +97,26 @@ async fn refill(
         _ => StateOrigin::Behind,
     };
     service.run(id.partition, LaneOp::Refilled(id, origin)).await.map(drop)
+}
+
+/// Discards a replica that is an older copy, since it may have keys whose markers have been collected. It stays unless all other
+/// owners have their whole state, because it may then have the only copy of some writes.
+async fn empty_if_stale(shared: &Arc<Shared>, topology: &Topology, service: &StatefulService, id: SlotId) {
+    if !service.board.stale_slots.lock().contains(&id) || topology.replicas() < 2 {
+        return;
+    }
+
+    let reach = shared.reach(shared.master.services[service.index].code);
+    let position = id.partition.first();
+    let replicas =
+        ReplicaSet { shared, topology, service: service.index, position, purpose: PullPurpose::AntiEntropy };
+    for owner in owners_of(topology, position, service.kind.n).filter(|owner| owner.slot != id.slot) {
+        if !reach.up(owner.node) || !replicas.ask_upgraded(owner, SyncRequest::IsWhole).await.unwrap_or(false)
+        {
+            return;
+        }
+    }
+    _ = service.run(id.partition, LaneOp::Empty(id)).await;
 }
 
 /// Merges another replica into this one, and returns whether that had its whole state.

@@ -179,11 +179,26 @@ impl ReplicaSet<'_> {
         }
     }
 
+    /// Sends a request of anti-entropy, which fails at an owner whose release lacks it.
+    pub(crate) async fn ask_upgraded<R: Wire>(
+        self,
+        owner: SlotOwner,
+        request: SyncRequest,
+    ) -> Result<R, NodeFailure> {
+        let reply = self.ask(owner, request).await?;
+        reply.ok_or_else(|| (owner.node, Failure::new(FailureCode::Unsupported)))
+    }
+
     fn request(self, owner: SlotOwner, request: &SyncRequest) -> Outgoing {
         let message = (self.service, core_message::STATE_SYNC);
         let mut head = self.shared.slot_head(self.topology, message, self.position, owner.slot);
         if self.purpose == PullPurpose::AntiEntropy {
             head.flags |= flags::REPAIR;
+        }
+        match request {
+            SyncRequest::Holds { .. } => head.flags |= flags::FREES_STATE,
+            SyncRequest::Strays => head.stand_in = std::mem::take(&mut head.slots),
+            _ => {}
         }
         Outgoing { head, key: bytes::Bytes::new(), body: request.encode(), deadline: self.deadline() }
     }

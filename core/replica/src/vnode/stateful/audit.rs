@@ -1,6 +1,7 @@
 //! Checks of an application's vnodes in simulated clusters.
 
 use super::{
+    directory::VnodeDirectory,
     message::{KeyRange, ScanPage, StateEntry},
     state::{RawPage, StatefulVnode},
     vnode::SlotVnode,
@@ -10,10 +11,7 @@ use crate::{
     vnode::{BoxError, ErasedService, effects::KeyDelta},
 };
 use bytes::Bytes;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::Path,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Checks that a handler has named every key that it has changed.
 ///
@@ -69,22 +67,24 @@ impl Audit {
     }
 }
 
-/// Imports entries into a new vnode in `directory`. Checks that `flush` saves them, and that `import` removes each again.
+/// Empties `directory`, and imports entries into a new vnode there. Checks that `flush` saves them, and that `import` removes each again.
 ///
 /// # Errors
 /// The finding, or an error of the vnode.
 pub fn check_callbacks(
     of: &ErasedService,
-    (partition, directory): (Partition, &Path),
+    (partition, directory): (Partition, &VnodeDirectory),
     entries: &[StateEntry],
 ) -> Result<(), BoxError> {
     let kind = of.stateful.as_ref().ok_or("the vnode has not registered its state")?;
-    let open = || (kind.open)(&*of.config, partition, directory);
+    let open = || (kind.open)(&*of.config, partition, Some(directory));
     let has = |vnode: &dyn StatefulVnode, entry: &StateEntry| -> Result<bool, BoxError> {
         let page = vnode.export(RawPage::new(KeyRange { from: entry.key.clone(), to: None }, 1))?;
         Ok(page.entries.first().is_some_and(|found| found.key == entry.key && found.value == entry.value))
     };
 
+    directory.delete()?;
+    directory.create()?;
     let mut vnode = open()?;
     let mut imported = Vec::new();
     for entry in entries {

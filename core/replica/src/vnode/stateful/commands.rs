@@ -70,7 +70,9 @@ impl Operation {
         match self {
             Self::Command(kind) => kind.is_write,
             Self::State(request) => matches!(request, StateRequest::Merge { .. }),
-            Self::Sync(_, request) => matches!(request, SyncRequest::Repair { .. }),
+            Self::Sync(_, request) => {
+                matches!(request, SyncRequest::Repair { .. } | SyncRequest::Holds { removes: true, .. })
+            }
         }
     }
 }
@@ -121,6 +123,9 @@ impl StateLane {
             Operation::State(StateRequest::Merge { entries }) if request.head.slots == 0 => {
                 self.keep_hints(wanted.slot, entries, reply).await;
             }
+            Operation::Sync(partition, SyncRequest::Strays) => {
+                reply.send(Ok(self.has_strays(partition, request.head.ver).encode()));
+            }
             Operation::State(StateRequest::Pull { at, may_seal }) => {
                 reply.send(self.pull(wanted, at, may_seal).await);
                 self.is_release_due = true;
@@ -167,8 +172,11 @@ impl StateLane {
             (_, Some(kind)) => Operation::Command(*kind),
             (_, None) => return Err(Failure::new(FailureCode::Unsupported)),
         };
-        let is_merge = matches!(operation, Operation::State(StateRequest::Merge { .. }));
-        if head.slots == 0 && !is_merge {
+        let is_for_any_member = matches!(
+            operation,
+            Operation::State(StateRequest::Merge { .. }) | Operation::Sync(_, SyncRequest::Strays)
+        );
+        if head.slots == 0 && !is_for_any_member {
             return Err(Failure::because(FailureCode::BadRequest, "only owners run commands"));
         }
 

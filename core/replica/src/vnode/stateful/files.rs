@@ -9,6 +9,7 @@
 //! A saved file is a sequence of pages, each `length u32 | value shape u64 | checksum u64 | archive`, little-endian.
 
 use super::{
+    directory::{VnodeDirectory, if_present},
     message::{StateEntry, decode},
     role::{SlotId, SlotRecord},
 };
@@ -22,7 +23,7 @@ use parking_lot::Mutex;
 use rondel_proto::Wire as _;
 use std::{
     collections::BTreeMap,
-    fs, io,
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -76,25 +77,26 @@ impl ServiceFiles {
         })
     }
 
-    /// Returns a slot's directory in the real file system, which the application uses directly.
-    pub(super) fn directory(&self, id: SlotId) -> io::Result<PathBuf> {
-        Ok(self.disk.real_directory(&self.root)?.join(id.to_string()))
+    pub(super) fn directory(&self, id: SlotId) -> io::Result<VnodeDirectory> {
+        VnodeDirectory::at(self.disk.clone(), self.root.join(id.to_string()))
     }
 
-    pub(super) fn create_directory(&self, id: SlotId) -> io::Result<()> {
-        fs::create_dir_all(self.directory(id)?)?;
-        self.disk.sync_dir(&self.root)
+    pub(super) fn create_directory(&self, id: SlotId) -> io::Result<VnodeDirectory> {
+        let directory = self.directory(id)?;
+        directory.create()?;
+        self.sync()?;
+        Ok(directory)
     }
 
     /// Removes a slot's directory and its saved file.
     pub(super) fn remove(&self, id: SlotId) -> io::Result<()> {
-        ignore_missing(fs::remove_dir_all(self.directory(id)?))?;
+        self.directory(id)?.delete()?;
         self.remove_saved(id)?;
         self.sync()
     }
 
     pub(super) fn remove_saved(&self, id: SlotId) -> io::Result<()> {
-        ignore_missing(self.disk.remove(&self.saved_path(id)))
+        if_present(self.disk.remove(&self.saved_path(id))).map(drop)
     }
 
     /// Makes the names of new and removed files durable.
@@ -182,8 +184,4 @@ impl SavedFile {
         }
         Ok(decode(archive.into())?)
     }
-}
-
-fn ignore_missing(removed: io::Result<()>) -> io::Result<()> {
-    removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }

@@ -47,6 +47,8 @@ pub(crate) enum LaneOp {
     Import(SlotId, Ver, Option<CopyPage>),
     /// Discard a copy that the source does not know.
     DiscardCopy(SlotId),
+    /// Discard the state of a replica before its refill.
+    Empty(SlotId),
     /// Let a replica serve after its refill.
     Refilled(SlotId, StateOrigin),
     /// Remove the hints that still have these values.
@@ -185,6 +187,7 @@ impl StateLane {
             LaneOp::Arrive(id, ver) => self.arrive(id, ver).await,
             LaneOp::Import(id, ver, page) => self.import(id, ver, page).await,
             LaneOp::DiscardCopy(id) => Ok(self.discard_copy(id)),
+            LaneOp::Empty(id) => self.empty(id).await,
             LaneOp::Refilled(id, origin) => self.refilled(id, origin).await,
             LaneOp::ForgetHints(hints) => self.forget_hints(hints).await,
         };

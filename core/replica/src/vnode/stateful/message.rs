@@ -85,7 +85,7 @@ pub(crate) struct ReplicatedReply {
     pub(crate) entries: Vec<StateEntry>,
 }
 
-/// A request by which the replicas of a partition compare a range of keys.
+/// A request by which the replicas of a partition compare a range of keys, or collect their markers.
 #[wire(crate = rondel_proto, released = none)]
 pub(crate) enum SyncRequest {
     /// Returns a [`RangeSum`].
@@ -96,6 +96,14 @@ pub(crate) enum SyncRequest {
     Missing { range: KeyRange, known: Vec<u64> },
     /// As [`StateRequest::Merge`], without the keys that a tick has just removed.
     Repair { entries: Vec<StateEntry> },
+    /// Returns the [`ScanPage`] that begins at this key, with only its markers.
+    Markers { from: Vec<u8> },
+    /// Returns a [`ScanPage`] of the markers that the replica holds unchanged, and may remove those.
+    Holds { markers: Vec<StateEntry>, removes: bool },
+    /// Returns a `bool`: whether the replica serves, and has not started with a loss in this run.
+    IsWhole,
+    /// Asks any member for a `bool`: whether it may have values of the partition outside its replicas.
+    Strays,
 }
 
 /// The keys from `from` on, and before `to`.

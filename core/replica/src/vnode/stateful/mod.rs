@@ -9,6 +9,7 @@
 mod audit;
 mod commands;
 mod copy;
+mod directory;
 mod files;
 mod hash_tree;
 mod hints;
@@ -24,6 +25,7 @@ mod witness;
 
 pub use audit::check_callbacks;
 pub(crate) use commands::SlotRequest;
+pub use directory::VnodeDirectory;
 pub(crate) use hints::{HintCounts, decode_hint};
 pub(crate) use lane::{LaneJob, LaneOp};
 pub(crate) use role::{SlotId, holder};
@@ -39,7 +41,7 @@ use crate::{
 use lane::StateLane;
 use parking_lot::{Mutex, MutexGuard};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::Path,
     sync::{
         Arc,
@@ -73,6 +75,10 @@ pub struct LaneStatus {
     pub(crate) has_warned_of_options: AtomicBool,
     /// How often the node has found that its disk may lack acknowledged writes.
     doubts: AtomicU64,
+    /// Whether the service has markers, and the data directory is an older copy.
+    pub(crate) is_stale: AtomicBool,
+    /// The replicas that have come from that copy, and are not refilled yet.
+    pub(crate) stale_slots: Mutex<BTreeSet<SlotId>>,
     /// Whether an earlier run has written the service's files.
     had_files: OnceCell<bool>,
 }

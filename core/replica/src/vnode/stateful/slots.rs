@@ -347,6 +347,9 @@ impl StateLane {
             if kind.is_durable() || matches!(slot.origin, StateOrigin::Restarted | StateOrigin::New) {
                 slot.lose(UntoldLoss::Writes, kind.is_replicated());
                 self.unrecorded.insert(slot.record.id, Some(slot.record));
+                if self.board.is_stale.load(Ordering::Acquire) {
+                    self.board.stale_slots.lock().insert(slot.record.id);
+                }
             }
         }
     }
@@ -389,6 +392,21 @@ impl StateLane {
         self.note(id);
     }
 
+    /// Discards what a replica has, before it copies the others.
+    pub(super) async fn empty(&mut self, id: SlotId) -> Result<Bytes, Failure> {
+        // The replies of this batch wait for a flush of the vnode.
+        self.answer();
+        let slot = self.slots.get_mut(&id).filter(|slot| slot.record.role == Role::Refilling);
+        let slot = slot.ok_or_else(|| Failure::new(FailureCode::NotReady))?;
+
+        slot.touch(None);
+        slot.vnode = None;
+        slot.is_discarded = true;
+        self.board.stale_slots.lock().remove(&id);
+        self.open(id).await;
+        Ok(Bytes::new())
+    }
+
     /// Lets a replica serve, which has copied the others.
     pub(super) async fn refilled(&mut self, id: SlotId, origin: StateOrigin) -> Result<Bytes, Failure> {
         let slot = self.slots.get_mut(&id).filter(|slot| slot.record.role == Role::Refilling);
@@ -403,6 +421,7 @@ impl StateLane {
         };
         slot.record.role = Role::Live;
         slot.split = None;
+        self.board.stale_slots.lock().remove(&id);
         self.note(id);
         self.record().await?;
 

@@ -1,6 +1,9 @@
 //! The interface of a vnode that owns its state, and its type-erased form.
 
-use super::message::{KeyRange, StateEntry};
+use super::{
+    directory::VnodeDirectory,
+    message::{KeyRange, StateEntry},
+};
 use crate::{
     limits::ITEM_BYTES_MAX,
     mergeable::Mergeable,
@@ -49,7 +52,22 @@ pub trait DurableState: Handoff {
     ///
     /// # Errors
     /// Any error. The slot is unavailable until a later call succeeds.
-    fn open_in(config: &Self::Config, partition: Partition, directory: &Path) -> Result<Self, BoxError>;
+    fn open_with(
+        config: &Self::Config,
+        partition: Partition,
+        directory: &VnodeDirectory,
+    ) -> Result<Self, BoxError> {
+        Self::open_in(config, partition, directory)
+    }
+
+    /// Implement this in place of [`open_with`](Self::open_with) if the vnode opens its files itself.
+    ///
+    /// # Errors
+    /// As `open_with`.
+    fn open_in(config: &Self::Config, partition: Partition, directory: &Path) -> Result<Self, BoxError> {
+        let _ = (config, partition, directory);
+        Err("the vnode implements neither `open_with` nor `open_in`".into())
+    }
 
     /// Makes all changes durable. Core calls it once for a batch of commands, before it sends their replies.
     ///
@@ -149,7 +167,8 @@ impl<V: Handoff> Registry<V> {
         V: DurableState,
     {
         self.stateful = Some(StateKind::new::<V>(Storage::Durable, |config, partition, directory| {
-            Ok(Typed::erase(V::open_in(config_of::<V>(config), partition, directory)?, V::flush))
+            let directory = directory.ok_or("the vnode needs a directory")?;
+            Ok(Typed::erase(V::open_with(config_of::<V>(config), partition, directory)?, V::flush))
         }));
         self
     }
@@ -173,9 +192,24 @@ impl<V: Handoff> Registry<V> {
         kind.merge = (n > 1).then_some(merge::<V::Value>);
         self
     }
+
+    /// Lets core remove the values for which `is_marker` holds, once all replicas have had them for `NodeConfig::reap_after`.
+    ///
+    /// A marker **must** mean the same to all commands as an absent key.
+    ///
+    /// # Panics
+    /// At startup, if the replicas are not registered yet.
+    #[doc(alias = "tombstone")]
+    pub fn markers(&mut self, is_marker: fn(&V::Value) -> bool) -> &mut Self {
+        let kind = self.stateful.as_mut().filter(|kind| kind.is_replicated());
+        let kind = kind.expect("call `replicas` before `markers`");
+        kind.is_marker = Some(Box::new(move |value| Ok(is_marker(&decode(value)?))));
+        self
+    }
 }
 
-type OpenFn = fn(&dyn Any, Partition, &Path) -> Result<Box<dyn StatefulVnode>, BoxError>;
+type OpenFn = fn(&dyn Any, Partition, Option<&VnodeDirectory>) -> Result<Box<dyn StatefulVnode>, BoxError>;
+type MarkerFn = Box<dyn Fn(&[u8]) -> Result<bool, BadArchive> + Send + Sync>;
 type MergeFn = fn(&[u8], &[u8]) -> Result<Bytes, BadArchive>;
 
 /// How a service keeps its state.
@@ -187,17 +221,22 @@ pub struct StateKind {
     pub check: fn(&[u8]) -> Result<(), BadArchive>,
     /// Set if the state has several replicas.
     pub merge: Option<MergeFn>,
+    pub(super) is_marker: Option<MarkerFn>,
     pub(super) open: OpenFn,
 }
 
 impl StateKind {
     fn new<V: Handoff>(storage: Storage, open: OpenFn) -> Self {
         let check = |value: &[u8]| V::Value::check(value);
-        Self { storage, n: 1, shape: V::Value::SHAPE, check, merge: None, open }
+        Self { storage, n: 1, shape: V::Value::SHAPE, check, merge: None, is_marker: None, open }
     }
 
     pub fn is_replicated(&self) -> bool {
         self.merge.is_some()
+    }
+
+    pub fn has_markers(&self) -> bool {
+        self.is_marker.is_some()
     }
 
     pub fn is_durable(&self) -> bool {

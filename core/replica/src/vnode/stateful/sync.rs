@@ -2,13 +2,17 @@
 
 use super::{
     lane::StateLane,
-    message::{RangeParts, StateEntry, SyncRequest},
+    message::{RangeParts, ScanPage, StateEntry, SyncRequest},
     role::SlotId,
+    slots::Slot,
     state::PAGE_ENTRIES,
 };
-use crate::{reply::Outcome, ring::Partition};
+use crate::{
+    reply::{Failure, Outcome},
+    ring::Partition,
+};
 use bytes::Bytes;
-use rondel_proto::Wire as _;
+use rondel_proto::{Wire as _, id::Ver};
 use std::collections::BTreeSet;
 
 /// The keys that a vnode's last two ticks have named. Anti-entropy does not bring back those that are absent.
@@ -65,6 +69,54 @@ impl StateLane {
                 }
                 Ok(Bytes::new())
             }
+            SyncRequest::Markers { from } => {
+                let mut page = slot.opened()?.scan(&from)?;
+                for entry in std::mem::take(&mut page.entries) {
+                    if partition.contains(entry.position) && self.host.is_marker(&entry)? {
+                        page.entries.push(entry);
+                    }
+                }
+                Ok(page.encode())
+            }
+            SyncRequest::Holds { markers, removes } => {
+                let mut entries = Vec::new();
+                for marker in markers {
+                    if slot.opened()?.get(&marker.key)?.value == marker.value {
+                        entries.push(marker);
+                    }
+                }
+                if removes {
+                    slot.collect(&entries)?;
+                }
+                Ok(ScanPage { entries, next: None, is_whole: true, has_just_lost: false }.encode())
+            }
+            SyncRequest::IsWhole => Ok((!slot.origin.is_loss()).encode()),
+            SyncRequest::Strays => unreachable!("the question needs no serving slot"),
         }
+    }
+
+    /// Whether this node has hints for a partition, or the state of a slot that it no longer holds. It can tell only at `ver`.
+    pub(super) fn has_strays(&self, partition: Partition, ver: Ver) -> bool {
+        let is_current = self.topology.as_ref().is_some_and(|topology| {
+            topology.placement().bits == partition.bits() && topology.ver(partition) == ver
+        });
+        let is_stranded =
+            |(id, slot): (&SlotId, &Slot)| slot.is_stranded && id.partition.contains(partition.first());
+
+        !is_current
+            || self.slots.iter().any(is_stranded)
+            || self.board.hints.in_ring(partition.bits()).keys().any(|id| id.partition == partition)
+    }
+}
+
+impl Slot {
+    fn collect(&mut self, markers: &[StateEntry]) -> Result<(), Failure> {
+        let keys = Vec::from_iter(markers.iter().map(|marker| Bytes::copy_from_slice(&marker.key)));
+        self.touch(Some(&keys));
+
+        // Another replica may still have a marker, whose totals would cover the next writes of this actor.
+        let vnode = self.opened()?;
+        vnode.actor = vnode.host.context.dots.renew(vnode.actor);
+        keys.iter().try_for_each(|key| vnode.import(key, None))
     }
 }

@@ -19,7 +19,7 @@ use crate::{
 };
 use bytes::Bytes;
 use rondel_proto::id::Actor;
-use std::{collections::BTreeSet, fmt::Display, io, path::PathBuf, sync::Arc};
+use std::{collections::BTreeSet, fmt::Display, io, sync::Arc};
 
 /// What all slots of a lane share.
 pub(super) struct Host {
@@ -31,6 +31,7 @@ pub(super) struct Host {
     import: Callback,
     flush: Callback,
     merge: Callback,
+    marker: Callback,
 }
 
 pub(super) struct SlotVnode {
@@ -61,6 +62,7 @@ impl Host {
             import: callback("import"),
             flush: callback("flush"),
             merge: callback("merge"),
+            marker: callback("marker"),
         }
     }
 
@@ -84,16 +86,12 @@ impl Host {
 
     /// Opens a slot's vnode on the files that it has.
     pub(super) async fn open(self: &Arc<Self>, id: SlotId) -> Result<SlotVnode, Failure> {
-        let mut directory = PathBuf::new();
+        let mut directory = None;
         if self.kind.is_durable() {
-            let created = move |files: &ServiceFiles| {
-                files.create_directory(id)?;
-                Ok(files.directory(id)?)
-            };
-            directory = self.with_files(created).await?;
+            directory = Some(self.with_files(move |files| Ok(files.create_directory(id)?)).await?);
         }
 
-        let open = || (self.kind.open)(&*self.of().config, id.partition, &directory);
+        let open = || (self.kind.open)(&*self.of().config, id.partition, directory.as_ref());
         let inner = self.call(&self.env().callback(self.of().name, "open"), "open", open)?;
         let actor = self.context.dots.new_actor();
         Ok(SlotVnode {
@@ -121,13 +119,21 @@ impl Host {
 
     /// Whether a slot's directory has disappeared.
     pub(super) async fn lacks_directory(&self, id: SlotId) -> Result<bool, Failure> {
-        self.with_files(move |files| Ok(!files.directory(id)?.try_exists()?)).await
+        self.with_files(move |files| Ok(!files.directory(id)?.is_present()?)).await
     }
 
     /// Merges two values of a service with replicas.
     pub(super) fn merge(&self, held: &[u8], incoming: &[u8]) -> Result<Vec<u8>, Failure> {
         let merge = self.kind.merge.ok_or_else(|| Failure::new(FailureCode::Unsupported))?;
         self.call(&self.merge, "merge", || Ok(merge(held, incoming)?.into()))
+    }
+
+    /// Whether an entry only marks its key as removed.
+    pub(super) fn is_marker(&self, entry: &StateEntry) -> Result<bool, Failure> {
+        let Some((is_marker, value)) = self.kind.is_marker.as_ref().zip(entry.value.as_ref()) else {
+            return Ok(false);
+        };
+        self.call(&self.marker, "marker", || Ok(is_marker(value)?))
     }
 
     fn call<T>(
