@@ -25,15 +25,20 @@ struct Responses {
     failures: Vec<NodeFailure>,
 }
 
-/// Returns the slots whose vnodes now have all that R owners had. Unless the quorum is strict, those that answer suffice.
+/// Returns the slots whose vnodes now have all that R owners had.
+///
+/// Those that answer suffice for a sloppy read, but not for a write that declares its reads: it would acknowledge a removal of
+/// what it has not seen.
 pub(super) async fn reconcile(command: &Command<'_>) -> Result<u16, RequestError> {
     let Command { shared, plan, kind, .. } = *command;
-    let least = if plan.quorum.strict { plan.quorum.need } else { plan.quorum.owners.max(1) };
+    let needs_quorum = plan.quorum.strict || kind.is_write && kind.reads.is_some();
+    let least = if needs_quorum { plan.quorum.need } else { plan.quorum.owners.max(1) };
     let range = match kind.reads {
         Some(ReadSet::Key) if !kind.is_for_partition => KeyRange::of_key(&plan.at.key),
         Some(ReadSet::PrefixOf(prefix_of)) => KeyRange::of_prefix(&prefix_of(&plan.at.key)),
         _ => KeyRange::of_prefix(&plan.at.key),
     };
+    let reconnected_by = plan.deadline.min(shared.env.now() + PATIENCE);
     let mut topology = plan.topology.clone();
     let mut slots = u16::MAX;
     loop {
@@ -52,6 +57,12 @@ pub(super) async fn reconcile(command: &Command<'_>) -> Result<u16, RequestError
             && let Some(newer) = follow(command, &topology, &failures).await
         {
             topology = newer;
+            continue;
+        }
+        // A node that resumes after a pause finds its connections closed, although the other owners are up.
+        let is_reconnecting = failures.iter().any(|(_, failure)| failure.code == FailureCode::Disconnected);
+        if have < plan.quorum.need && is_reconnecting && shared.env.now() + 2 * ASK_AGAIN < reconnected_by {
+            shared.env.sleep(ASK_AGAIN).await;
             continue;
         }
         if have < least {
