@@ -34,7 +34,7 @@
 //! count --data b --port 7410 --join TOKEN     7410 for requests, 7411 for transfers, 7412 for HTTP
 //! count --data a token | status | commit | leave    asks the node that runs there
 //! count --data a cluster --help               lists the commands that remove, replace and recover members
-//! count --data a cluster backup create FILE    saves all entities, tables, registers and tasks
+//! count --data a cluster backup create FILE    saves all durable data
 //! count --data a cluster task list             also: retry, cancel
 //! ```
 //!

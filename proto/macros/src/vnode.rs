@@ -270,21 +270,38 @@ fn durable_state(of: &Ident, block: &ItemImpl) -> Result<TokenStream> {
 
     let core = quote! { ::rondel_core };
     let directory = &open.sig.inputs[2];
-    let (constructor, directory) = match quote! { #directory }.to_string().ends_with("VnodeDirectory") {
-        true => (quote! { open_with }, quote! { #core::vnode::VnodeDirectory }),
-        false => (quote! { open_in }, quote! { ::std::path::Path }),
-    };
+    let takes_path = !quote! { #directory }.to_string().ends_with("VnodeDirectory");
     let open = &open.sig.ident;
     let flush = &flush.sig.ident;
-    Ok(quote! {
-        impl #core::vnode::DurableState for #of {
-            fn #constructor(
+    let opened = quote! { <#of>::#open(config, partition, directory) };
+    let without_core = needs_directory();
+    let opened_in_path = if takes_path {
+        opened.clone()
+    } else {
+        quote! { let _ = directory; #without_core }
+    };
+    let open_with = (!takes_path).then(|| {
+        quote! {
+            fn open_with(
                 config: &Self::Config,
                 partition: #core::ring::Partition,
-                directory: &#directory,
+                directory: &#core::vnode::VnodeDirectory,
             ) -> ::core::result::Result<Self, #core::vnode::BoxError> {
-                <#of>::#open(config, partition, directory)
+                #opened
             }
+        }
+    });
+
+    Ok(quote! {
+        impl #core::vnode::DurableState for #of {
+            fn open_in(
+                config: &Self::Config,
+                partition: #core::ring::Partition,
+                directory: &::std::path::Path,
+            ) -> ::core::result::Result<Self, #core::vnode::BoxError> {
+                #opened_in_path
+            }
+            #open_with
             fn flush(&mut self) -> ::core::result::Result<(), #core::vnode::BoxError> {
                 <#of>::#flush(self)
             }

@@ -167,7 +167,7 @@ pub(crate) enum ClusterCommand {
     /// List and delete change feeds, or skip a change
     #[command(subcommand)]
     Feed(feeds::FeedCommand),
-    /// Create, verify and restore backups of all entities, tables, registers and tasks
+    /// Create, verify and restore backups of all entities, tables, registers, tasks and durable vnodes
     #[command(subcommand)]
     Backup(backup::BackupCommand),
     /// List, retry and cancel tasks, and the timers and sends of entities

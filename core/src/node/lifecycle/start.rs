@@ -333,6 +333,13 @@ impl Builder {
         self
     }
 
+    /// Sets [`NodeConfig::reap_after`], for a program whose configuration comes from its flags.
+    #[must_use]
+    pub fn reap_after(mut self, grace_period: Duration) -> Self {
+        self.config.reap_after = grace_period;
+        self
+    }
+
     /// Sets the recorder for the node's metrics. By default they are discarded.
     #[must_use]
     pub fn recorder(mut self, recorder: SharedRecorder) -> Self {

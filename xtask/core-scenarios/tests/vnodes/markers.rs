@@ -32,6 +32,7 @@ type Balances = BTreeMap<Vec<u8>, Balance>;
 struct Probe {
     vnodes: Arc<Mutex<Vec<Weak<Mutex<Balances>>>>>,
     omits_sync: bool,
+    omits_removals: bool,
     /// If set, it counts the removals, and all but the first fail.
     failing_removals: Arc<Mutex<Option<usize>>>,
 }
@@ -58,6 +59,9 @@ impl Accounts {
     }
 
     fn flush(&mut self) -> Result<(), BoxError> {
+        if self.probe.omits_removals && self.balances().is_empty() {
+            return Ok(());
+        }
         let saved = self.balances().encode();
         if !self.probe.omits_sync {
             return Ok(self.directory.replace("balances", &saved)?);
@@ -137,12 +141,9 @@ fn with_accounts(nodes: u32, scenario: impl AsyncFnOnce(&TestCluster, &Probe, Se
     let shared = probe.clone();
     let sim = Sim::new(1);
     sim.net().set_links(Link::perfect());
-    let cluster = TestCluster::with_config(
-        &sim,
-        Shape::of(nodes),
-        move |node| node.service::<Accounts>(shared.clone()),
-        |_, config| config.reap_after = GRACE,
-    );
+    let cluster = TestCluster::new(&sim, Shape::of(nodes), move |node| {
+        node.reap_after(GRACE).service::<Accounts>(shared.clone())
+    });
 
     sim.run_until(Box::pin(async {
         cluster.form().await;
@@ -248,8 +249,34 @@ fn a_write_that_covers_only_some_partitions_does_not_claim_to_have_done_nothing(
         cluster.owners_of(position_of(&[key.as_bytes()])).into_iter().for_each(|owner| cluster.kill(owner));
         cluster.control().sleep(10 * SECOND).await;
 
-        let error = accounts.close("east".into()).cover().await.unwrap_err();
+        // One owner suffices, so the only failures are those of partitions without any.
+        let error = accounts.close("east".into()).cover().need(Need::Count(1)).await.unwrap_err();
         assert!(!error.nothing_was_done() && error.to_string().contains("only some partitions"), "{error}");
+    });
+}
+
+#[test]
+fn a_node_that_resumes_drops_the_keys_that_it_has_missed() {
+    with_accounts(3, async |cluster, _, accounts| {
+        let resumed = cluster.node(1).await.service::<Accounts>();
+        cluster.pause(1);
+        cluster.control().sleep(8 * SECOND).await;
+        open_branch(&accounts, "east").await;
+
+        cluster.resume(1);
+        close_branch(&resumed, "east").await;
+    });
+}
+
+#[test]
+fn a_write_that_declares_its_reads_needs_a_majority() {
+    with_accounts(3, async |cluster, _, accounts| {
+        cluster.isolate(0);
+        cluster.control().sleep(10 * SECOND).await;
+
+        assert_eq!(accounts.deposit("east/0", 5).await, Ok(5));
+        let error = accounts.close("east".into()).cover().await.unwrap_err();
+        assert!(matches!(error, RequestError::Unmet { need: 2, have: 1, .. }), "{error}");
     });
 }
 
@@ -265,4 +292,15 @@ fn check_handoff_finds_a_flush_that_does_not_sync() {
     let panic = catch_unwind(|| check(true)).unwrap_err();
     let finding = panic.downcast_ref::<String>().unwrap();
     assert!(finding.contains("`flush` does not sync it"), "{finding}");
+}
+
+#[test]
+fn check_handoff_finds_a_flush_that_saves_no_removal() {
+    let write = async |accounts: &Service<Accounts>, key: &str| accounts.deposit(key, 1).await;
+    let check =
+        || check_handoff(1, Probe { omits_removals: true, ..Probe::default() }, write, async |_, _| Ok(()));
+
+    let panic = catch_unwind(check).unwrap_err();
+    let finding = panic.downcast_ref::<String>().unwrap();
+    assert!(finding.contains("has not saved that `import` has removed"), "{finding}");
 }

@@ -102,15 +102,18 @@ async fn refill(
 /// Discards a replica that is an older copy, since it may have keys whose markers have been collected. It stays unless all other
 /// owners have their whole state, because it may then have the only copy of some writes.
 async fn empty_if_stale(shared: &Arc<Shared>, topology: &Topology, service: &StatefulService, id: SlotId) {
-    if !service.board.stale_slots.lock().contains(&id) || topology.replicas() < 2 {
+    let position = id.partition.first();
+    let owners = owners_of(topology, position, service.kind.n);
+    let others = Vec::from_iter(owners.filter(|owner| owner.node != shared.me));
+    let is_current = id.partition.bits() == topology.placement().bits;
+    if !is_current || others.is_empty() || !service.board.is_stale_slot(id) {
         return;
     }
 
     let reach = shared.reach(shared.master.services[service.index].code);
-    let position = id.partition.first();
     let replicas =
         ReplicaSet { shared, topology, service: service.index, position, purpose: PullPurpose::AntiEntropy };
-    for owner in owners_of(topology, position, service.kind.n).filter(|owner| owner.slot != id.slot) {
+    for owner in others {
         if !reach.up(owner.node) || !replicas.ask_upgraded(owner, SyncRequest::IsWhole).await.unwrap_or(false)
         {
             return;

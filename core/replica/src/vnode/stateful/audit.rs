@@ -67,7 +67,7 @@ impl Audit {
     }
 }
 
-/// Empties `directory`, and imports entries into a new vnode there. Checks that `flush` saves them, and that `import` removes each again.
+/// Empties `directory`, and imports entries into a new vnode there. Checks that `import` removes each again, and that `flush` saves both.
 ///
 /// # Errors
 /// The finding, or an error of the vnode.
@@ -97,7 +97,7 @@ pub fn check_callbacks(
         vnode = open()?;
     }
 
-    for entry in imported {
+    for entry in &imported {
         let shown = entry.key.escape_ascii();
         if kind.is_durable() && !has(&*vnode, entry)? {
             return Err(format!("`flush` has not saved `{shown}`, or `open` has not read it").into());
@@ -106,6 +106,21 @@ pub fn check_callbacks(
         if has(&*vnode, entry)? {
             return Err(format!(
                 "`import` keeps `{shown}` if its value is `None`, so a move would undo a removal"
+            )
+            .into());
+        }
+    }
+
+    if kind.is_durable() {
+        vnode.flush()?;
+        drop(vnode);
+        vnode = open()?;
+    }
+    for entry in imported {
+        if has(&*vnode, entry)? {
+            return Err(format!(
+                "`flush` has not saved that `import` has removed `{}`",
+                entry.key.escape_ascii()
             )
             .into());
         }

@@ -20,10 +20,6 @@ pub struct VnodeDirectory {
     real: PathBuf,
 }
 
-#[expect(
-    clippy::missing_errors_doc,
-    reason = "each fails with the disk's error, or for a name that is a path"
-)]
 impl VnodeDirectory {
     /// Opens a file for reading and writing, and creates it if it is missing.
     pub fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {

@@ -78,7 +78,7 @@ pub struct LaneStatus {
     /// Whether the service has markers, and the data directory is an older copy.
     pub(crate) is_stale: AtomicBool,
     /// The replicas that have come from that copy, and are not refilled yet.
-    pub(crate) stale_slots: Mutex<BTreeSet<SlotId>>,
+    stale_slots: Mutex<BTreeSet<SlotId>>,
     /// Whether an earlier run has written the service's files.
     had_files: OnceCell<bool>,
 }
@@ -168,5 +168,15 @@ impl StatefulService {
 impl LaneStatus {
     pub fn conditions(&self) -> MutexGuard<'_, BTreeMap<SlotId, SlotCondition>> {
         self.conditions.lock()
+    }
+
+    /// Whether a slot has come from an older copy. The children of a split inherit that.
+    pub(crate) fn is_stale_slot(&self, id: SlotId) -> bool {
+        let bits = id.partition.bits();
+        let mut stale = self.stale_slots.lock();
+        for parent in Vec::from_iter(stale.extract_if(.., |other| other.partition.bits() < bits)) {
+            stale.extend(parent.partition.overlapping(bits).map(|partition| SlotId { partition, ..parent }));
+        }
+        stale.contains(&id)
     }
 }

@@ -52,21 +52,18 @@ pub trait DurableState: Handoff {
     ///
     /// # Errors
     /// Any error. The slot is unavailable until a later call succeeds.
+    fn open_in(config: &Self::Config, partition: Partition, directory: &Path) -> Result<Self, BoxError>;
+
+    /// Takes the place of [`open_in`](Self::open_in) for a vnode that opens its files through core.
+    ///
+    /// # Errors
+    /// As `open_in`.
     fn open_with(
         config: &Self::Config,
         partition: Partition,
         directory: &VnodeDirectory,
     ) -> Result<Self, BoxError> {
         Self::open_in(config, partition, directory)
-    }
-
-    /// Implement this in place of [`open_with`](Self::open_with) if the vnode opens its files itself.
-    ///
-    /// # Errors
-    /// As `open_with`.
-    fn open_in(config: &Self::Config, partition: Partition, directory: &Path) -> Result<Self, BoxError> {
-        let _ = (config, partition, directory);
-        Err("the vnode implements neither `open_with` nor `open_in`".into())
     }
 
     /// Makes all changes durable. Core calls it once for a batch of commands, before it sends their replies.
