@@ -220,9 +220,7 @@ impl Client<'_> {
                 Err(failure) => return Ok(Err(failure)),
             };
 
-        // A vnode answers a coverage query from one replica.
-        let is_of_one_replica = self.workload.profile().data == DataKind::Groups;
-        let freshness = if is_of_one_replica { Freshness::Sloppy } else { self.contract.freshness };
+        let freshness = self.contract.freshness;
         let matches = |version: Version| group.is_none_or(|group| group == group_of(version));
         for key in 0..KEYS {
             let checked = match keys.iter().filter(|listed| **listed == key).count() {
@@ -275,7 +273,6 @@ impl Client<'_> {
                 record.check_linearizable().map(|()| record.set_checkpoint(read.versions))
             });
             checked.map_err(|problem| self.describe(&format!("the check of key {key}"), &problem))?;
-            self.site.run.forget_disturbance(Disturbance::PartialDelete(self.workload.profile().name, key));
         }
         Ok(())
     }
@@ -332,10 +329,6 @@ impl Client<'_> {
         match response {
             Err(Failure::Conflict) if is_conditional => self.check_refused_condition(&what, key, index)?,
             Err(Failure::Conflict) => self.check_conflict(&what, key, read_at, 1)?,
-            Ok(Receipt::DeletedInPart) => {
-                let partial = Disturbance::PartialDelete(self.workload.profile().name, key);
-                self.site.run.note_disturbance(partial, began..=self.now());
-            }
             _ => {}
         }
         let token = if let Ok(Receipt::Stored(token)) = response { token } else { None };
@@ -358,7 +351,15 @@ impl Client<'_> {
         let may_lack_owner = self.contract.is_faultless
             && self.contract.quorum == Quorum::Default
             && resends.hedges() > hedges_before;
+        // A removal that says that it has missed members need only have seen what a read would.
+        let must_have_seen_all = || {
+            self.contract.freshness == Freshness::Current
+                && self.site.record(self.workload, key, |record| {
+                    record.has_acknowledged(&record.writes[index].replaces, began)
+                })
+        };
         let outcome = match &response {
+            Ok(Receipt::DeletedInPart) if !must_have_seen_all() => WriteOutcome::Unknown,
             Ok(_) if may_lack_owner => WriteOutcome::Acknowledged(self.now() + SLOW_OWNER_MAX),
             Ok(_) => WriteOutcome::Acknowledged(self.now()),
             Err(Failure::Unknown(_)) => WriteOutcome::Unknown,

@@ -18,8 +18,6 @@ pub(super) enum Disturbance {
     Delete(&'static str, Key),
     /// An undo begins, and a client has deleted this key in this bucket since the rewind.
     UndoAfterDelete(&'static str, Key),
-    /// A delete of this key in this bucket has run on a replica that lacked some of its versions. A checkpoint forgets it.
-    PartialDelete(&'static str, Key),
 }
 
 /// The periods of all disturbances, in the simulator's elapsed time.
@@ -29,10 +27,6 @@ pub(super) struct Disturbances(Vec<(Disturbance, RangeInclusive<Duration>)>);
 impl Disturbances {
     pub(super) fn note(&mut self, kind: Disturbance, period: RangeInclusive<Duration>) {
         self.0.push((kind, period));
-    }
-
-    pub(super) fn forget(&mut self, kind: Disturbance) {
-        self.0.retain(|(noted, _)| *noted != kind);
     }
 
     /// Whether a disturbance of this kind overlaps `period`.

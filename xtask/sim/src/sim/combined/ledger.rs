@@ -203,6 +203,13 @@ impl KeyRecord {
         self.writes.iter().any(is_open) || self.touches.is_uncertain()
     }
 
+    /// Whether the puts of all `versions` were acknowledged by `time`.
+    pub(super) fn has_acknowledged(&self, versions: &Versions, time: Duration) -> bool {
+        let mut puts =
+            self.writes.iter().filter(|write| write.version.is_some_and(|it| versions.contains(&it)));
+        puts.all(|put| put.is_acknowledged_by(time))
+    }
+
     /// Returns the time by which a write must be acknowledged to have an earlier timestamp than one that `began` then.
     pub(super) fn stamped_before(&self, began: Duration) -> Option<Duration> {
         // Without faults and races, the coordinator has the earlier writes, and chooses a later timestamp.

@@ -169,10 +169,6 @@ impl Run {
         self.disturbances.lock().note(kind, period);
     }
 
-    pub(super) fn forget_disturbance(&self, kind: Disturbance) {
-        self.disturbances.lock().forget(kind);
-    }
-
     pub(super) fn was_disturbed(&self, kind: Disturbance, period: RangeInclusive<Duration>) -> bool {
         self.disturbances.lock().occurred(kind, period)
     }

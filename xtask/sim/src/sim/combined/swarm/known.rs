@@ -83,17 +83,6 @@ pub(super) static KNOWN_FAILURES: &[KnownFailure] = &[
         symptoms: &["has the size of a planned multipart object"],
         has_cause: |_, _| true,
     },
-    // A write runs on one replica, which does not merge the key first.
-    KnownFailure {
-        name: "vnode-acknowledges-a-removal-that-it-misses",
-        symptoms: &["has a version that was replaced", "is included without a matching version"],
-        has_cause: |run, it| {
-            run.was_disturbed(
-                Disturbance::PartialDelete(it.bucket, it.key),
-                Duration::ZERO..=run.control.elapsed(),
-            )
-        },
-    },
 ];
 
 impl Site {

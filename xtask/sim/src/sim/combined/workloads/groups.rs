@@ -2,7 +2,7 @@
 //!
 //! A put adds its version to a group, and a delete removes the members that its client has read.
 
-use super::{Failure, KEYS, Profile, Quorum, Reading, Receipt, Update, Workload, parse_key};
+use super::{Failure, Profile, Quorum, Reading, Receipt, Update, Workload, group_of, parse_key};
 use crate::sim::combined::{
     backup::Backup,
     ledger::{Key, Semantics, Version, Versions},
@@ -20,49 +20,45 @@ use rondel_core::{
 };
 use std::{
     collections::BTreeMap,
-    fs,
-    path::{Path, PathBuf},
     sync::{Arc, Weak},
 };
 
 pub(in crate::sim::combined) const NAME: &str = "groups";
 
-type Members = Items<Greatest<Version>>;
+const FILE: &str = "groups";
+
+/// The members by the parity of their versions, so that a join can send one half as its delta.
+type Members = BTreeMap<u32, Items<Greatest<Version>>>;
 type State = Mutex<BTreeMap<Vec<u8>, Members>>;
 
 /// The states of all open vnodes of a run, so that an oracle can compare them without a read that would repair them.
 #[derive(Clone, Default)]
 pub(in crate::sim::combined) struct Replicas(Arc<Mutex<Vec<Weak<State>>>>);
 
-/// Keeps each group in a file of its own.
+/// Keeps its groups in one file of the simulated disk.
 pub(in crate::sim::combined) struct Groups {
     state: Arc<State>,
-    directory: PathBuf,
+    directory: VnodeDirectory,
 }
 
 pub(super) struct GroupWorkload;
 
-#[vnode("groups", state = Durable, n = 3)]
+#[vnode("groups", state = Durable, n = 3, marker = is_empty)]
 impl Groups {
-    fn open(replicas: &Replicas, _: Partition, directory: &Path) -> Result<Self, BoxError> {
-        let mut groups = BTreeMap::new();
-        for key in 0..KEYS {
-            if let Ok(bytes) = fs::read(directory.join(key.to_string())) {
-                groups.insert(
-                    key.to_string().into_bytes(),
-                    Msg::<Members>::from_bytes(bytes.into())?.to_owned(),
-                );
-            }
-        }
+    fn open(replicas: &Replicas, _: Partition, directory: &VnodeDirectory) -> Result<Self, BoxError> {
+        let groups = match directory.read(FILE)? {
+            Some(saved) => Msg::<BTreeMap<Vec<u8>, Members>>::from_bytes(saved.into())?.to_owned(),
+            None => BTreeMap::new(),
+        };
 
         let state = Arc::new(Mutex::new(groups));
         replicas.0.lock().push(Arc::downgrade(&state));
-        Ok(Self { state, directory: directory.to_owned() })
+        Ok(Self { state, directory: directory.clone() })
     }
 
-    /// Each change is in its file already, and the simulator's power failures don't affect these files.
     fn flush(&mut self) -> Result<(), BoxError> {
-        Ok(())
+        let saved = self.state.lock().encode();
+        Ok(self.directory.replace(FILE, &saved)?)
     }
 
     #[ask(1)]
@@ -70,40 +66,54 @@ impl Groups {
         let mut member = Greatest::default();
         member.put(version);
 
-        let mut group = self.group(ctx.key());
-        group.add(member, ctx)?;
-        self.store(ctx.key(), group)
+        let mut state = self.state.lock();
+        let half = state.entry(ctx.key().to_vec()).or_default().entry(group_of(version)).or_default();
+        half.add(member, ctx)?;
+        ctx.touch_delta(ctx.key().clone(), &Members::from([(group_of(version), half.clone())]));
+        Ok(())
     }
 
     /// Returns whether this replica had all of `versions`.
     #[ask(2)]
+    #[reads(key)]
     fn leave(&mut self, versions: Vec<Version>, ctx: &mut Ctx) -> Result<bool, Refusal> {
-        let mut group = self.group(ctx.key());
-        let leaving = Vec::from_iter(group.iter().filter(|(_, member)| versions.contains(member.get())));
-        for (id, _) in &leaving {
-            group.remove(*id, ctx)?;
-        }
-
-        self.store(ctx.key(), group)?;
-        Ok(leaving.len() == versions.len())
+        self.remove(&ctx.key().clone(), &versions, ctx)
     }
 
     #[ask(3)]
     fn members(&self, ctx: &Ctx) -> Vec<Version> {
-        versions_of(&self.group(ctx.key())).into_iter().collect()
+        self.state.lock().get(&ctx.key()[..]).into_iter().flat_map(versions_of).collect()
     }
 
     #[partition(4)]
+    #[reads(prefix)]
     fn names(&self) -> Vec<Vec<u8>> {
-        self.state.lock().iter().filter(|(_, group)| !group.is_empty()).map(|(key, _)| key.clone()).collect()
+        self.state.lock().iter().filter(|(_, group)| !is_empty(group)).map(|(key, _)| key.clone()).collect()
     }
 
-    fn group(&self, key: &[u8]) -> Members {
-        self.state.lock().get(key).cloned().unwrap_or_default()
+    /// As `leave`, in whichever partition has the group.
+    #[partition(5)]
+    #[reads(prefix)]
+    fn leave_anywhere(
+        &mut self,
+        key: Vec<u8>,
+        versions: Vec<Version>,
+        ctx: &mut Ctx,
+    ) -> Result<bool, Refusal> {
+        self.remove(&key, &versions, ctx)
     }
 
-    fn store(&mut self, key: &[u8], group: Members) -> Result<(), Refusal> {
-        self.import(key, Some(group)).map_err(|error| Refusal::Because(error.to_string()))
+    fn remove(&mut self, key: &[u8], versions: &[Version], ctx: &mut Ctx) -> Result<bool, Refusal> {
+        ctx.touch([key.to_vec()]);
+        let mut removed = 0;
+        for half in self.state.lock().get_mut(key).into_iter().flat_map(Members::values_mut) {
+            for (id, _) in
+                half.iter().filter(|(_, member)| versions.contains(member.get())).collect::<Vec<_>>()
+            {
+                removed += usize::from(half.remove(id, ctx)?);
+            }
+        }
+        Ok(removed == versions.len())
     }
 }
 
@@ -116,15 +126,10 @@ impl Handoff for Groups {
     }
 
     fn import(&mut self, key: &[u8], group: Option<Members>) -> Result<(), BoxError> {
-        let file = self.directory.join(str::from_utf8(key)?);
         match group {
-            Some(group) => {
-                fs::write(file, group.encode())?;
-                self.state.lock().insert(key.to_vec(), group);
-            }
-            None if self.state.lock().remove(key).is_some() => fs::remove_file(file)?,
-            None => {}
-        }
+            Some(group) => self.state.lock().insert(key.to_vec(), group),
+            None => self.state.lock().remove(key),
+        };
         Ok(())
     }
 }
@@ -173,8 +178,15 @@ impl Workload for GroupWorkload {
             return Ok(Receipt::Stored(None));
         }
 
-        let versions = update.read.unwrap_or_default().versions.into_iter().collect();
-        let had_all = groups.leave(key, versions).options(options(quorum)).await?;
+        let versions = Vec::from_iter(update.read.unwrap_or_default().versions);
+        let had_all = match versions.last() {
+            Some(last) if last % 4 == 0 => {
+                let replies =
+                    groups.leave_anywhere(key.into(), versions).cover().options(options(quorum)).await?;
+                replies.contains(&true)
+            }
+            _ => groups.leave(key, versions).options(options(quorum)).await?,
+        };
         Ok(if had_all { Receipt::Deleted } else { Receipt::DeletedInPart })
     }
 
@@ -183,7 +195,7 @@ impl Workload for GroupWorkload {
     }
 
     async fn list(&self, node: &Node, _: Option<u32>) -> Result<Vec<Key>, Failure> {
-        let names = node.cluster.service::<Groups>().names().cover().await?;
+        let names = node.cluster.service::<Groups>().names().cover().strict().await?;
         names.iter().flatten().map(|name| parse_key(name)).collect()
     }
 
@@ -197,7 +209,11 @@ impl Workload for GroupWorkload {
 }
 
 fn versions_of(group: &Members) -> Versions {
-    group.iter().map(|(_, member)| *member.get()).collect()
+    group.values().flat_map(Items::iter).map(|(_, member)| *member.get()).collect()
+}
+
+fn is_empty(group: &Members) -> bool {
+    group.values().all(Items::is_empty)
 }
 
 fn options(quorum: Quorum) -> Options {
