@@ -208,7 +208,8 @@ fn script_jobs_on_large_values_take_turns() {
     let dev = node_with_largest_values();
     let address = dev.address("node1", "http");
     let run = || {
-        Http::connect(&address).ask("POST", "/mapred", &["content-type: application/json"], JOB.as_bytes())
+        let mut http = Http::connect(&address).waiting(std::time::Duration::from_secs(600));
+        http.ask("POST", "/mapred", &["content-type: application/json"], JOB.as_bytes())
     };
     let answers: Vec<_> = thread::scope(|scope| {
         let running: Vec<_> = (0..8).map(|_| scope.spawn(run)).collect();

@@ -140,7 +140,7 @@ impl MapRunner {
             Self { env: cluster.env().clone(), scripts: scripts.clone(), scheduler: scheduler.clone() };
         let service = cluster.service::<KvVnode>();
         MapStages {
-            by_key: service.stage_with(runner.clone()),
+            by_key: service.stage_with(runner.clone()).patient(),
             scanned: service.stage_with(ScanRunner(runner)),
         }
     }

@@ -5,6 +5,7 @@ use rondel_client::tls::client_config;
 use std::{
     io::{BufRead as _, BufReader, Read, Write},
     net::TcpStream,
+    time::Duration,
 };
 use tokio_rustls::rustls::{ClientConnection, StreamOwned, pki_types::ServerName};
 
@@ -16,7 +17,7 @@ pub(crate) type Secure = StreamOwned<ClientConnection, TcpStream>;
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
-    headers: Vec<(String, String)>,
+    pub(crate) headers: Vec<(String, String)>,
     pub(crate) body: Vec<u8>,
 }
 
@@ -42,6 +43,12 @@ impl Http {
         let stream = TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         Self(BufReader::new(stream))
+    }
+
+    /// Waits this long for responses, for a request with a long timeout of its own.
+    pub(crate) fn waiting(self, patience: Duration) -> Self {
+        self.0.get_ref().set_read_timeout(Some(patience)).unwrap();
+        self
     }
 
     pub(crate) fn into_stream(self) -> TcpStream {

@@ -40,12 +40,13 @@ pub struct StageHandle<V: Vnode, S> {
     service: Service<V>,
     id: StageId,
     run: Arc<StageFn>,
+    is_patient: bool,
     of: PhantomData<fn() -> S>,
 }
 
 impl<V: Vnode, S> Clone for StageHandle<V, S> {
     fn clone(&self) -> Self {
-        Self { service: self.service.clone(), id: self.id, run: self.run.clone(), of: PhantomData }
+        Self { service: self.service.clone(), run: self.run.clone(), ..*self }
     }
 }
 
@@ -75,7 +76,7 @@ impl<V: Vnode> Service<V> {
             Box::pin(run_typed::<V, R>(runner.clone(), stage, inputs, combines))
         });
         self.shared.stages.register(id, run.clone());
-        StageHandle { service: self.clone(), id, run, of: PhantomData }
+        StageHandle { service: self.clone(), id, run, is_patient: false, of: PhantomData }
     }
 
     /// Returns all matches of a secondary index query as the inputs of a pipe. An input's data is the matching term, and
@@ -113,6 +114,13 @@ impl<V: Vnode, S: Message> StageHandle<V, S> {
         self.start(inputs, stage, true)
     }
 
+    /// Returns a handle whose pipes wait for overloaded owners without a limit, for a caller with a timeout of its own.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn patient(self) -> Self {
+        Self { is_patient: true, ..self }
+    }
+
     fn route(&self, stage: &S, combines: bool) -> Arc<Route> {
         Arc::new(Route {
             shared: self.service.shared.clone(),
@@ -121,6 +129,7 @@ impl<V: Vnode, S: Message> StageHandle<V, S> {
             run: self.run.clone(),
             stage: stage.encode(),
             combines,
+            is_patient: self.is_patient,
         })
     }
 

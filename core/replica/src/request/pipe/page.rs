@@ -43,6 +43,7 @@ pub(super) struct Route {
     pub(super) run: Arc<StageFn>,
     pub(super) stage: Bytes,
     pub(super) combines: bool,
+    pub(super) is_patient: bool,
 }
 
 pub(super) struct Page {
@@ -136,7 +137,7 @@ impl Page {
             self.owners.clear();
         }
         if is_overloaded {
-            if env.now() > self.progressed + BATCH_DEADLINE {
+            if !self.route.is_patient && env.now() > self.progressed + BATCH_DEADLINE {
                 return Err(RequestError::Overloaded);
             }
             env.sleep(LOOK_AGAIN).await;
@@ -206,7 +207,7 @@ impl Page {
         owner: Option<NodeId>,
         members: &[usize],
     ) -> Result<Result<RawOutputs, Failure>, RequestError> {
-        let Route { shared, service, id, run, stage, combines } = &*self.route;
+        let Route { shared, service, id, run, stage, combines, .. } = &*self.route;
         let Some(node) = owner else {
             let loaded = self.read_by_quorum(members).await?;
             return Ok(owner::on_job_thread(shared, *service, run(stage.clone(), loaded, *combines)).await);

@@ -254,7 +254,7 @@ impl<'a> Batch<'a> {
 
     async fn is_current(&self, topology: &Topology, ballot: Ballot) -> bool {
         let mut phase = Phase::new(self.shared, topology, self.target);
-        let found = quorum_read::read(topology, &mut phase).await;
+        let found = quorum_read::read(topology, &mut phase, None).await;
         found.flatten().is_some_and(|found| found.ballot == ballot)
     }
 

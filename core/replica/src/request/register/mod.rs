@@ -154,12 +154,13 @@ async fn read_row(
     let found = async {
         let mut allowance = ReadAllowance::initial(shared, target.service);
         let mut may_outline = may_outline;
+        let mut large_bytes = None;
         loop {
             let topology = shared.topology_for_requests().map_err(RequestError::not_serving)?;
             let mut phase = phase::Phase::new(shared, &topology, target);
             phase.row_limit = allowance.limit;
             phase.accepts_outline = allowance.outlined_bytes.is_some();
-            if let Some(found) = quorum_read::read(&topology, &mut phase).await {
+            if let Some(found) = quorum_read::read(&topology, &mut phase, large_bytes).await {
                 return Ok(found);
             }
 
@@ -173,6 +174,7 @@ async fn read_row(
                 false => Box::pin(ReadAllowance::for_row(shared, row_bytes, target.deadline)).await?,
             };
             may_outline = false;
+            large_bytes = Some(row_bytes);
         }
 
         let get = Operation { message: message::GET, body: Bytes::new(), frees_room: true };

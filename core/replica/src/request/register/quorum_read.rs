@@ -12,10 +12,16 @@ use std::time::Duration;
 const HEDGE_AFTER: Duration = Duration::from_millis(20);
 /// How long the read then waits before it leaves the key to the coordinator.
 const GIVE_UP_AFTER: Duration = Duration::from_millis(250);
+/// The rate at which a busy owner still loads and sends a large row. A hedge or a round would fetch further copies of it.
+const BYTES_PER_MS_MIN: u64 = 4 << 10;
 
 /// Returns the register's item if the replicas prove it, with an inner `None` for a key that has no row. Gives up as soon
-/// as a row exceeds the limit of `phase`, which must be new.
-pub(super) async fn read(topology: &Topology, phase: &mut Phase<'_>) -> Option<Option<Item>> {
+/// as a row exceeds the limit of `phase`, which must be new. `large_bytes` is the row's size if it is known to be large.
+pub(super) async fn read(
+    topology: &Topology,
+    phase: &mut Phase<'_>,
+    large_bytes: Option<usize>,
+) -> Option<Option<Item>> {
     let Phase { shared, target, .. } = *phase;
     let (quorums, reach) =
         (target.quorums(topology), shared.reach(shared.master.services[target.service].code));
@@ -34,8 +40,13 @@ pub(super) async fn read(topology: &Topology, phase: &mut Phase<'_>) -> Option<O
     phase.send(&majority[1..], &read(false));
     shared.overload.read_hedges.earn(1);
 
-    let hedge_at = shared.env.now() + HEDGE_AFTER;
-    while phase.next(hedge_at).await {
+    let transfer = Duration::from_millis(large_bytes.unwrap_or(0) as u64 / BYTES_PER_MS_MIN);
+    let transfer = transfer.min(phase.deadline.saturating_duration_since(now) / 2);
+    let hedge_at = shared.env.now() + HEDGE_AFTER + transfer;
+    while match large_bytes {
+        Some(_) => phase.next_unless_silent(hedge_at).await,
+        None => phase.next(hedge_at).await,
+    } {
         if phase.needed_bytes.is_some() {
             return None;
         }
@@ -54,7 +65,7 @@ pub(super) async fn read(topology: &Topology, phase: &mut Phase<'_>) -> Option<O
     }
 
     // The owners of a busy key often disagree. If the one that could decide is silent, only a round helps.
-    while phase.next_unless_silent(asked_at + GIVE_UP_AFTER).await {
+    while phase.next_unless_silent(asked_at + GIVE_UP_AFTER + transfer).await {
         if phase.needed_bytes.is_some() {
             return None;
         }
