@@ -11,7 +11,7 @@ use crate::{
     view::ObjectView,
 };
 use bytes::Bytes;
-use rondel_buckets::{SiblingRules, Writes};
+use rondel_buckets::{RewindVerdict, SiblingRules, Writes};
 use rondel_core::{
     causal::{Dot, Entries as _, Hlc},
     proto::{
@@ -32,7 +32,7 @@ pub struct KeyRewind {
     pub to: Bytes,
     /// The time of the plan, in Unix milliseconds. Dots and timestamps follow from it, so that all attempts write the same.
     pub at_ms: u64,
-    /// The time of the rewind that this one reverses. The key then need only have the content of `from`, not its version.
+    /// The time of the rewind that this one reverses.
     pub undoes_ms: Option<u64>,
     /// No earlier attempt was sent. If the key has the content of `to`, a client has written that, and an undo must spare it.
     pub is_first: bool,
@@ -66,34 +66,13 @@ impl Client {
     /// # Errors
     /// [`PutError`]. Trying again is harmless.
     pub async fn rewind(&self, row: &[u8], rewind: &KeyRewind) -> Result<bool, PutError> {
+        let ObjectStep { verdict, held, mut target, is_void } = self.read_step(row, rewind).await?;
+        if verdict != RewindVerdict::Due {
+            return Ok(verdict == RewindVerdict::Reached && (!rewind.is_first || is_void));
+        }
+
         let (bucket, key) = bucket_of(row)?;
         let props = self.buckets.props(&bucket)?;
-        let from = decode(&rewind.from)?;
-        let to = decode(&rewind.to)?;
-
-        // A fallback can't know of a client's later write, and a write that only fallbacks have is not in effect.
-        let owners = Some(Need::Quorum);
-        let of_majority = GetOptions { r: owners, pr: owners, ..GetOptions::default() };
-        let (read, _) = self.read_all_or(&bucket, key, &of_majority).await?;
-        let held = read.object();
-        let values = |object: Option<&Msg<Object>>| {
-            object.map(|it| self.values_of(it, Some(&props))).unwrap_or_default()
-        };
-        let mut target = values(to.as_ref());
-        if have_same_content(&values(held), &target) {
-            // The planned values may have expired since.
-            return Ok(!rewind.is_first || have_same_content(&values(from.as_ref()), &target));
-        }
-
-        let is_planned = |dot: Dot| from.as_ref().is_some_and(|from| from.vector.covers(dot));
-        let has_version =
-            held.is_none_or(|held| held.siblings.iter().all(|sibling| is_planned((&sibling.dot).into())));
-        if !have_same_content(&values(held), &values(from.as_ref()))
-            || rewind.undoes_ms.is_none() && !has_version
-        {
-            return Ok(false);
-        }
-
         if target.is_empty() {
             let dot = Dot { actor: Actor { incarnation: Incarnation(0), birth: 0 }, counter: rewind.at_ms };
             target.push(Sibling::new(
@@ -104,7 +83,7 @@ impl Client {
             ));
         }
         // The coordinator refuses if it has a value that this read has not seen. One that it lacks too becomes a sibling.
-        let restore = Restore { object: superseding(held, target, rewind.at_ms), replace: false };
+        let restore = Restore { object: superseding(held.as_ref(), target, rewind.at_ms), replace: false };
         let options =
             Options { retry_elsewhere: true, owners: Need::Quorum, ..Writes::default().of_core(&props)? };
         match self.service.update(self.buckets.row(&bucket, key)?, restore).options(options).restoring().await
@@ -113,6 +92,52 @@ impl Client {
             written => Ok(written?),
         }
     }
+
+    /// Returns what [`Client::rewind`] would find, and changes nothing.
+    ///
+    /// # Errors
+    /// As [`Client::rewind`].
+    pub async fn check_rewind(&self, row: &[u8], rewind: &KeyRewind) -> Result<RewindVerdict, PutError> {
+        Ok(self.read_step(row, rewind).await?.verdict)
+    }
+
+    async fn read_step(&self, row: &[u8], rewind: &KeyRewind) -> Result<ObjectStep, PutError> {
+        let (bucket, key) = bucket_of(row)?;
+        let props = self.buckets.props(&bucket)?;
+        let from = decode(&rewind.from)?;
+        let to = decode(&rewind.to)?;
+
+        // A fallback can't know of a client's later write, and a write that only fallbacks have is not in effect.
+        let owners = Some(Need::Quorum);
+        let of_majority = GetOptions { r: owners, pr: owners, ..GetOptions::default() };
+        let (read, _) = self.read_all_or(&bucket, key, &of_majority).await?;
+        let held = read.object().cloned();
+
+        let [present, planned, target] = [&held, &from, &to]
+            .map(|object| object.as_ref().map(|it| self.values_of(it, Some(&props))).unwrap_or_default());
+        // Only the actors of restores and rewinds have the birth 0.
+        let is_later_write =
+            |dot: Dot| dot.actor.birth != 0 && !from.as_ref().is_some_and(|from| from.vector.covers(dot));
+        let mut dots = held.iter().flat_map(|held| held.siblings.iter()).map(|sibling| (&sibling.dot).into());
+
+        let verdict = if have_same_content(&present, &target) {
+            RewindVerdict::Reached
+        } else if have_same_content(&present, &planned) && !dots.any(is_later_write) {
+            RewindVerdict::Due
+        } else {
+            RewindVerdict::Changed
+        };
+        Ok(ObjectStep { verdict, is_void: have_same_content(&planned, &target), held, target })
+    }
+}
+
+/// What the owners hold of an object, compared with a step.
+struct ObjectStep {
+    verdict: RewindVerdict,
+    held: Option<Msg<Object>>,
+    target: Vec<Sibling>,
+    /// Whether the step changes nothing, because the values that differ have expired.
+    is_void: bool,
 }
 
 fn decode(item: &Bytes) -> Result<Option<Msg<Object>>, RequestError> {

@@ -153,6 +153,13 @@ pub struct VersionState {
 pub(crate) const EXPIRY_NONCE: u128 = u64::MAX as u128;
 
 impl Version {
+    /// Returns the [request](crate::WriteOptions::request) that has written the version.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn request(&self) -> Option<u64> {
+        self.request
+    }
+
     /// Whether this is a delete marker that a lifecycle rule has added.
     #[must_use]
     pub fn is_expiry_marker(&self) -> bool {

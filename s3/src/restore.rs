@@ -2,9 +2,9 @@
 
 use crate::{
     Attributes, Body, Bucket, Error, Lock, Object, ObjectPart, PARTS_MAX, PUT_BYTES_MAX, Store, Version,
-    VersionId, VersionState,
+    VersionId, VersionState, WriteOptions,
     encryption::{DataKey, WrappedKey},
-    head::{Change, Command, Head, HeadKey, ReplicationStep, SavedLock, v1},
+    head::{Change, Command, Head, HeadKey, ReplicationStep, SavedLock, Source, v1},
     multipart::multipart_etag,
     object::{Content, Extension, RemoteLock},
     write::{BodyReader, PutGuard},
@@ -47,6 +47,14 @@ pub struct VersionRecord {
     pub attributes: Attributes,
     /// The parts, if a multipart upload has created the object.
     pub parts: Vec<ObjectPart>,
+}
+
+/// The fields of a [`VersionRecord`] that describe its object.
+struct SavedObject {
+    size: u64,
+    etag: String,
+    attributes: Attributes,
+    parts: Vec<ObjectPart>,
 }
 
 impl VersionRecord {
@@ -253,18 +261,13 @@ impl Store {
         let mut object = None;
         let mut guard = None;
         if let Some(etag) = etag {
-            let count = u16::try_from(parts.len()).ok().filter(|count| *count <= PARTS_MAX);
-            let count = count.ok_or_else(|| Error::Invalid("the object has too many parts".into()))?;
             extension.lock = state.lock.admitted(&settings)?;
             let data_key = self.new_data_key(state.is_encrypted || settings.encrypts).await?;
 
-            let (content, computed, upload) =
-                self.restore_data(bucket, head, size, parts, &mut body, data_key).await?;
-            if computed != etag {
-                return Err(Error::Invalid(format!("the data has the ETag {computed}, not {etag}")));
-            }
+            let record = SavedObject { size, etag, attributes, parts };
+            let (written, upload) = self.restore_object(bucket, head, record, &mut body, data_key).await?;
             extension.data_key = self.wrap_key(data_key)?;
-            object = Some(Object { size, etag, parts: count, attributes, content });
+            object = Some(written);
             guard = upload;
         }
         body.finish().await?;
@@ -296,6 +299,57 @@ impl Store {
         }
         self.confirm_master_key(head, master_key).await?;
         Ok(is_repair || added.is_some())
+    }
+
+    /// Writes the object of a backup as the key's latest version, as a put does, but with its parts and ETag.
+    ///
+    /// # Errors
+    /// Those of [`Store::restore`] and [`Store::commit`].
+    #[doc(hidden)]
+    #[boxed]
+    pub async fn put_record(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        record: VersionRecord,
+        body: &mut dyn Body,
+        options: WriteOptions,
+    ) -> Result<Version, Error> {
+        let VersionRecord { etag, size, attributes, parts, .. } = record;
+        let etag = etag.ok_or_else(|| Error::Invalid("a delete marker has no data".into()))?;
+        let head = HeadKey::new(bucket.id, key)?;
+        let data_key = self.new_data_key(bucket.settings().encrypts).await?;
+
+        let mut body = BodyReader::new(body);
+        let record = SavedObject { size, etag, attributes, parts };
+        let (object, mut guard) = self.restore_object(bucket, &head, record, &mut body, data_key).await?;
+        body.finish().await?;
+
+        let lock = self.options().lock;
+        let version =
+            self.add_version(bucket, &head, Source::Object(object), options, lock, data_key).await?;
+        guard.iter_mut().for_each(PutGuard::disarm);
+        Ok(version)
+    }
+
+    /// Writes an object's data and checks its ETag. Returns the object and its open upload.
+    async fn restore_object(
+        &self,
+        bucket: &Bucket,
+        head: &HeadKey,
+        SavedObject { size, etag, attributes, parts }: SavedObject,
+        body: &mut BodyReader<'_>,
+        data_key: Option<DataKey>,
+    ) -> Result<(Object, Option<PutGuard>), Error> {
+        let count = u16::try_from(parts.len()).ok().filter(|count| *count <= PARTS_MAX);
+        let count = count.ok_or_else(|| Error::Invalid("the object has too many parts".into()))?;
+
+        let (content, computed, upload) =
+            self.restore_data(bucket, head, size, parts, body, data_key).await?;
+        if computed != etag {
+            return Err(Error::Invalid(format!("the data has the ETag {computed}, not {etag}")));
+        }
+        Ok((Object { size, etag, parts: count, attributes, content }, upload))
     }
 
     /// Returns the current object, unless the restore of this backup has written it.

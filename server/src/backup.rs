@@ -24,7 +24,7 @@ pub use consistent::TOKEN_MARGIN;
 pub use content::RowContent;
 pub(crate) use origin::Origin;
 pub use range::RingRange;
-pub use rewind::RewindOptions;
+pub use rewind::{RewindOptions, RewindVerdict};
 pub use rows::{Gap, Rows};
 pub use skipped::Skipped;
 pub use tables::TableRecord;

@@ -23,6 +23,7 @@ mod error;
 mod known;
 mod props;
 mod quorums;
+mod rewind;
 mod types;
 
 pub use bucket::{
@@ -37,6 +38,7 @@ pub use known::Known;
 pub use props::placement_word;
 pub use props::{DataType, HookName, InvalidProp, Props, PropsChange, Repl, SyncOnWrite};
 pub use quorums::{Reads, Writes};
+pub use rewind::RewindVerdict;
 pub use rondel_core::proto::position::Placement;
 pub use types::{
     BucketType, Buckets, HookOwner, Located, ResetMarker, ShortOfCopies, StoredHooks, SurplusCopies,

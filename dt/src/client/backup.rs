@@ -1,12 +1,13 @@
 //! Backup and restore of CRDT values.
 
-use super::{Client, UpdateError};
+use super::{Client, UpdateError, has_resets};
 use crate::{
     command::{MergeBackup, RestoreReply, Whole},
     facts::{self, Difference, Facts},
     key::Key,
 };
 use bytes::Bytes;
+use rondel_buckets::RewindVerdict;
 use rondel_core::{
     causal::{Entries as _, VersionVector},
     proto::Msg,
@@ -71,8 +72,8 @@ impl Client {
         self.supersede(key, (&backup, held), (replace, is_trial), writes).await
     }
 
-    /// Applies the difference between two values of backups, of which an empty one stands for an absent key. Later updates
-    /// stay. Returns `false`, and changes nothing, if another restore or the removal of a counter has come in between.
+    /// Replaces one value of a backup with another, of which an empty one stands for an absent key. Returns `false`, and
+    /// changes nothing, if the value has changed since. Only a plain counter may have later increments, which stay.
     ///
     /// All attempts must give the same `at_ms`. `undoes_ms` is that of the opposite rewind, if this one reverses it.
     ///
@@ -85,17 +86,33 @@ impl Client {
         (at_ms, undoes_ms): (u64, Option<u64>),
         (reads, writes): (Options, Options),
     ) -> Result<bool, UpdateError> {
-        let facts =
-            |value: Bytes| (!value.is_empty()).then(|| decode(value).map(|it| it.to_owned())).transpose();
-        let from = facts(from)?.unwrap_or_default();
-        let to = facts(to)?.unwrap_or_default();
-
+        let [from, to] = [decode_or_empty(from)?, decode_or_empty(to)?];
         let (held, _) = self.read_for_restore(key, reads).await?;
         let held = held.map(|held| held.to_owned()).unwrap_or_default();
-        match (Difference { from: &from, to: &to, at_ms, undoes_ms }).apply(held) {
+
+        let has_resets = has_resets(&self.service);
+        match (Difference { from: &from, to: &to, at_ms, undoes_ms, has_resets }).apply(held) {
             Some(facts) => self.merge_backup(key, MergeBackup { facts, replace: true }, writes).await,
             None => Ok(false),
         }
+    }
+
+    /// Returns what [`Client::rewind`] would find, and changes nothing.
+    ///
+    /// # Errors
+    /// As [`Client::rewind`].
+    pub async fn check_rewind(
+        &self,
+        key: &Key,
+        [from, to]: [Bytes; 2],
+        reads: Options,
+    ) -> Result<RewindVerdict, UpdateError> {
+        let [from, to] = [decode_or_empty(from)?, decode_or_empty(to)?];
+        let (held, _) = self.read_for_restore(key, reads).await?;
+        let held = held.map(|held| held.to_owned()).unwrap_or_default();
+
+        let has_resets = has_resets(&self.service);
+        Ok(Difference { from: &from, to: &to, at_ms: 0, undoes_ms: None, has_resets }.verdict(&held))
     }
 
     /// Reads a key from all its owners, or else from a majority of them. Also returns whether all have answered. Fallbacks
@@ -148,8 +165,9 @@ impl Client {
             return Ok(Some(true));
         }
 
-        let difference =
-            Difference { from: &from, to: &to, at_ms: self.cluster.env().unix_ms(), undoes_ms: None };
+        let at_ms = self.cluster.env().unix_ms();
+        let has_resets = has_resets(&self.service);
+        let difference = Difference { from: &from, to: &to, at_ms, undoes_ms: None, has_resets };
         match difference.apply(from.clone()) {
             Some(facts) => self.merge_backup(key, MergeBackup { facts, replace }, writes).await.map(Some),
             None => Ok(Some(false)),
@@ -234,6 +252,10 @@ impl Client {
         let is_rewritten = vector.iter().any(|(actor, _)| actor.birth == 0);
         is_rewritten.then_some(vector)
     }
+}
+
+fn decode_or_empty(value: Bytes) -> Result<Facts, RequestError> {
+    if value.is_empty() { Ok(Facts::default()) } else { Ok(decode(value)?.to_owned()) }
 }
 
 fn decode(value: Bytes) -> Result<Msg<Facts>, RequestError> {

@@ -1,18 +1,23 @@
 //! Restores a value by its difference from another, so that concurrent updates stay (docs/internals/backups.md).
 //!
-//! A counter keeps its shares and gets a compensating one. Removing them would not work: a share holds its actor's whole
-//! total, so one concurrent increment would bring that total back beside the restored sum.
+//! A counter loses the amounts that the replaced value has counted, as by a client's removal, and gets one share with the
+//! target's total. That needs [resets](super::resets). Without them it keeps its shares, and gets a compensating one.
 
-use super::{Draft, Fact, Facts, Holds, at_once, put_place};
+#[cfg(test)]
+mod tests;
+
+use super::{Draft, Fact, Facts, Holds, at_once, put_place, resets::totals};
+use crate::{facts::FactPlace, kinds::Kind};
+use rondel_buckets::RewindVerdict;
 use rondel_core::{
-    causal::{Actor, Dot, Entries as _, Incarnation},
-    proto::Wire as _,
+    causal::{Actor, Dot, Entries as _, Incarnation, VersionVector},
+    proto::{Msg, Wire as _},
     vnode::Digest,
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The actor of all differences. Of two that have not seen each other, the later dot covers the earlier one, so a repeated
-/// restore never compensates twice. No store's actor has the birth 0.
+/// restore never counts twice. No store's actor has the birth 0.
 pub(crate) const RESTORER: Actor = Actor { incarnation: Incarnation(0), birth: 0 };
 /// The low bits of a dot's counter, which tell apart different changes in one millisecond.
 const HASH_BITS: u32 = 16;
@@ -25,58 +30,185 @@ pub(crate) struct Difference<'a> {
     pub(crate) at_ms: u64,
     /// The time of the difference that this one reverses. `from` then has the right content, but not its present history.
     pub(crate) undoes_ms: Option<u64>,
+    /// Whether all members count resets.
+    pub(crate) has_resets: bool,
+}
+
+/// A path whose value differs between the two states.
+struct PlaceChange {
+    place: Vec<u8>,
+    old: Option<PlaceValue>,
+    new: Option<PlaceValue>,
+    /// The payload of the new value, if there is such a value.
+    holds: Option<Holds>,
+}
+
+impl PlaceChange {
+    /// Returns the old and the new total, if the path is that of a counter.
+    fn totals(&self) -> Option<[i128; 2]> {
+        let [old, new] = [&self.old, &self.new].map(|value| value.as_ref().and_then(PlaceValue::count));
+        old.or(new).map(|_| [old.unwrap_or(0), new.unwrap_or(0)])
+    }
 }
 
 impl Difference<'_> {
-    /// Returns `held` after the change, or `None` if another restore or the removal of a counter has come in between.
+    /// Returns `held` after the change, or `None` unless the change is due or an earlier attempt has made it.
     pub(crate) fn apply(&self, held: Facts) -> Option<Facts> {
-        let dot = self.dot();
+        let mut dot = self.dot();
         let last = held.vector.get(RESTORER);
         if last == dot.counter {
             return Some(held);
         }
-        let expected = match self.undoes_ms {
-            None => self.from.vector.get(RESTORER),
-            Some(undoes_ms) => next_counter(self.to, undoes_ms) | ((1 << HASH_BITS) - 1),
-        };
-        if last > expected {
-            return None;
-        }
 
-        let from = at_once(self.from);
-        let mut to = at_once(self.to);
-        let present = at_once(&held);
-        let places: BTreeSet<Vec<u8>> = from.keys().chain(to.keys()).cloned().collect();
-
-        let counted = [self.from, &held].map(Facts::net_facts);
-        let mut draft = Draft::new(held.clone(), dot, None);
-        for place in places {
-            let [old, now] =
-                [&from, &present].map(|facts| facts.get(&place).map(|holds| PlaceValue::of(holds.as_ref())));
-            let target = to.remove(&place);
-            let new = target.as_ref().map(|holds| PlaceValue::of(holds.as_ref()));
-            if old == new {
-                continue;
+        let hash = dot.counter % (1 << HASH_BITS);
+        match self.verdict(&held) {
+            RewindVerdict::Due => {}
+            RewindVerdict::Reached if last > dot.counter && last % (1 << HASH_BITS) == hash => {
+                return Some(held);
             }
+            RewindVerdict::Reached | RewindVerdict::Changed => return None,
+        }
+        // An earlier rewind may have had a clock that was ahead.
+        dot.counter = dot.counter.max(next_counter(&held, 0) | hash);
 
-            let is_untouched = now == old
-                && (self.undoes_ms.is_some()
-                    || facts_at(&held.facts, &place).all(|fact| self.from.vector.covers(fact.dot)));
-            match (PlaceValue::count(&old, &new), target) {
-                (Some(_), None) if is_untouched => draft.remove(&place),
-                // A client has removed the counter too.
-                (Some(_), None) if now.is_none() => {}
-                (Some(_), _) if !self.has_shares(&counted, &place) => return None,
-                (Some(by), _) => compensate(&mut draft, place, by),
-                (None, Some(holds)) if is_untouched => draft.state(place, holds),
-                (None, None) if is_untouched => draft.retract(&place),
-                (None, _) => {}
+        let present = values_of(&held);
+        let mut draft = self.draft(&held, dot);
+        for change in self.changes() {
+            let total = change.totals();
+            let PlaceChange { place, old, new, holds } = change;
+            match (total, new) {
+                (None, Some(_)) => draft.state(place, holds),
+                (None, None) => draft.retract(&place),
+                (Some(_), None) if self.has_resets || present.get(&place) == old.as_ref() => {
+                    draft.remove(&place)
+                }
+                (Some([_, new]), Some(_)) if self.has_resets => {
+                    draft.remove(&place);
+                    add_to_own_share(&mut draft, place, new);
+                }
+                (Some([old, new]), _) => add_to_own_share(&mut draft, place, new - old),
             }
         }
 
         let mut changed = draft.finish();
         changed.vector.add(dot);
         Some(changed)
+    }
+
+    pub(crate) fn verdict(&self, held: &Facts) -> RewindVerdict {
+        let changes = self.changes();
+        let replaceable = self.replaceable_totals(held, &changes);
+        let present = values_of(held);
+        let root = FactPlace::of(Kind::Counter).into_bytes();
+        let is_plain_counter = matches!(&changes[..], [only] if only.place == root);
+
+        let has_total = |side: usize| {
+            changes
+                .iter()
+                .all(|it| it.totals().is_none_or(|totals| replaceable.get(&it.place) == Some(&totals[side])))
+        };
+        let has_place = |value: &Option<PlaceValue>| value.is_none() || present.contains_key(&root);
+        let [is_planned, is_reached] = match is_plain_counter {
+            true => [has_total(0) && has_place(&changes[0].old), has_total(1) && has_place(&changes[0].new)],
+            false => [has_total(0) && present == values_of(self.from), present == values_of(self.to)],
+        };
+
+        if is_planned && !self.has_later_update(held, &changes) {
+            RewindVerdict::Due
+        } else if is_reached {
+            RewindVerdict::Reached
+        } else {
+            RewindVerdict::Changed
+        }
+    }
+
+    fn changes(&self) -> Vec<PlaceChange> {
+        let mut from = values_of(self.from);
+        let mut to = at_once(self.to);
+        let places: BTreeSet<Vec<u8>> = from.keys().chain(to.keys()).cloned().collect();
+
+        let change = |place: Vec<u8>| {
+            let target = to.remove(&place);
+            let new = target.as_ref().map(|holds| PlaceValue::of(holds.as_ref()));
+            PlaceChange { old: from.remove(&place), new, holds: target.flatten(), place }
+        };
+        places.into_iter().map(change).filter(|change| change.old != change.new).collect()
+    }
+
+    /// Returns the state whose history the key must have: the later of the two.
+    fn planned(&self) -> &Facts {
+        if self.undoes_ms.is_some() { self.to } else { self.from }
+    }
+
+    /// Whether a client has made an update that the content does not show, and that the change would reverse.
+    fn has_later_update(&self, held: &Facts, changes: &[PlaceChange]) -> bool {
+        let is_later = |dot: Dot| dot.actor != RESTORER && !self.planned().vector.covers(dot);
+        if held.facts.is_empty() {
+            return held.vector.iter().any(|(actor, counter)| is_later(Dot { actor, counter }));
+        }
+
+        let others = changes.iter().filter(|change| change.totals().is_none());
+        others.flat_map(|change| facts_at(&held.facts, &change.place)).any(|fact| is_later(fact.dot))
+    }
+
+    /// Returns for each changed counter the amount that the planned state and restores have counted, and that is still there.
+    fn replaceable_totals(&self, held: &Facts, changes: &[PlaceChange]) -> BTreeMap<Vec<u8>, i128> {
+        let mut counters =
+            Vec::from_iter(changes.iter().filter(|it| it.totals().is_some()).map(|it| &it.place));
+        if counters.is_empty() {
+            return BTreeMap::new();
+        }
+        let counted = held.net_facts();
+
+        if !self.has_resets {
+            let planned = self.planned().net_facts();
+            let total = |place: &[u8]| {
+                let is_kept = |share: &&Fact| facts_at(&counted, place).any(|later| later.continues(share));
+                let of_clients = facts_at(&planned, place).filter(|share| share.dot.actor != RESTORER);
+                let of_restores = facts_at(&counted, place).filter(|share| share.dot.actor == RESTORER);
+                sum(of_clients.filter(is_kept).chain(of_restores))
+            };
+            return counters.into_iter().map(|place| (place.clone(), total(place))).collect();
+        }
+
+        // A later fold has mixed the planned amounts with others.
+        let (context, _) = self.context(held);
+        let stored = Msg::new(held);
+        counters.retain(|place| !stored.splits_sum(&context, place));
+
+        let mut draft = self.draft(held, self.dot());
+        counters.iter().for_each(|place| draft.remove(place));
+        let left = draft.finish().net_facts();
+        let removed = |place: &[u8]| sum(facts_at(&counted, place)) - sum(facts_at(&left, place));
+        counters.into_iter().map(|place| (place.clone(), removed(place))).collect()
+    }
+
+    /// Begins an update as a client that has read both states and all restores, but no later update.
+    fn draft(&self, held: &Facts, dot: Dot) -> Draft {
+        let (context, totals) = self.context(held);
+        let mut draft = Draft::new(held.clone(), dot, Some(context));
+        if self.has_resets {
+            draft.keep_resets(totals);
+        }
+        draft
+    }
+
+    /// Returns the dots and the totals of that client's context.
+    fn context(&self, held: &Facts) -> (VersionVector, VersionVector) {
+        let mut seen = VersionVector::default();
+        for state in [self.from, self.to].map(Msg::new) {
+            seen.merge(&state.causal_context());
+            state.add_totals(&mut seen);
+        }
+        let totals = totals::take(&mut seen);
+
+        // An entry that was pruned, or is of another cluster, would stay as a deferred removal.
+        let known = Msg::new(held).causal_context();
+        let limited = |(actor, last): (Actor, u64)| match actor == RESTORER {
+            true => (actor, last),
+            false => (actor, last.min(seen.get(actor))),
+        };
+        (known.iter().map(limited).filter(|(_, counter)| *counter > 0).collect(), totals)
     }
 
     fn dot(&self) -> Dot {
@@ -87,18 +219,14 @@ impl Difference<'_> {
         });
         Dot { actor: RESTORER, counter: next_counter(self.from, at_ms) | hash }
     }
+}
 
-    /// Whether `held` still counts what `from` has counted at a path. A compensation for a removed amount would invent a value.
-    fn has_shares(&self, [from, held]: &[Vec<Fact>; 2], place: &[u8]) -> bool {
-        if self.undoes_ms.is_some() {
-            return facts_at(from, place).next().is_none() || facts_at(held, place).next().is_some();
-        }
-        let includes = |later: &Fact, share: &Fact| {
-            let totals = later.totals().zip(share.totals());
-            later.dot.actor == share.dot.actor
-                && totals.is_some_and(|(now, then)| now.0 >= then.0 && now.1 >= then.1)
-        };
-        facts_at(from, place).all(|share| facts_at(held, place).any(|later| includes(later, share)))
+impl Fact {
+    /// Whether this share includes all that an earlier one has counted.
+    fn continues(&self, earlier: &Self) -> bool {
+        let totals = self.totals().zip(earlier.totals());
+        self.dot.actor == earlier.dot.actor
+            && totals.is_some_and(|(now, then)| now.0 >= then.0 && now.1 >= then.1)
     }
 }
 
@@ -135,14 +263,20 @@ impl PlaceValue {
         }
     }
 
-    /// Returns the amount by which a counter changes, or `None` for other types.
-    fn count(old: &Option<Self>, new: &Option<Self>) -> Option<i128> {
-        let count = |value: &Option<Self>| match value {
-            Some(Self::Count(count)) => Some(*count),
-            _ => None,
-        };
-        count(old).or(count(new)).map(|_| count(new).unwrap_or(0) - count(old).unwrap_or(0))
+    fn count(&self) -> Option<i128> {
+        match self {
+            Self::Count(count) => Some(*count),
+            Self::Bytes(_) => None,
+        }
     }
+}
+
+fn values_of(facts: &Facts) -> BTreeMap<Vec<u8>, PlaceValue> {
+    at_once(facts).into_iter().map(|(place, holds)| (place, PlaceValue::of(holds.as_ref()))).collect()
+}
+
+fn sum<'a>(shares: impl Iterator<Item = &'a Fact>) -> i128 {
+    shares.filter_map(Fact::totals).map(|(up, down)| i128::from(up) - i128::from(down)).sum()
 }
 
 /// Returns a counter above all that `seen` has, without its hash. It follows from the time, so the removal of an earlier
@@ -156,7 +290,7 @@ fn facts_at<'a>(facts: &'a [Fact], place: &'a [u8]) -> impl Iterator<Item = &'a 
     facts[first..].iter().take_while(move |fact| fact.place == place)
 }
 
-fn compensate(draft: &mut Draft, place: Vec<u8>, by: i128) {
+fn add_to_own_share(draft: &mut Draft, place: Vec<u8>, by: i128) {
     let (up, down) = draft.own_totals(&place).unwrap_or_default();
     let amount = u64::try_from(by.unsigned_abs()).unwrap_or(u64::MAX);
     let holds = match by {
@@ -164,76 +298,4 @@ fn compensate(draft: &mut Draft, place: Vec<u8>, by: i128) {
         _ => Holds::Counted { up, down: down.saturating_add(amount) },
     };
     draft.state_own(place, holds);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::facts::merge;
-    use rondel_core::{proto::Msg, vnode::Merged};
-
-    const COUNTER: &[u8] = b"\x01\0";
-
-    fn update(facts: &Facts, node: u64, change: impl FnOnce(&mut Draft)) -> Facts {
-        let actor = Actor { incarnation: Incarnation(node), birth: 1 };
-        let mut draft = Draft::new(facts.clone(), Dot { actor, counter: facts.vector.get(actor) + 1 }, None);
-        change(&mut draft);
-        draft.finish()
-    }
-
-    fn add(facts: &Facts, node: u64, by: i128) -> Facts {
-        update(facts, node, |draft| compensate(draft, COUNTER.into(), by))
-    }
-
-    fn merged(one: &Facts, other: &Facts) -> Facts {
-        match merge(&Msg::new(one), &Msg::new(other)) {
-            Merged::Held => one.clone(),
-            Merged::Incoming => other.clone(),
-            Merged::Both(both) => both,
-        }
-    }
-
-    fn count(facts: &Facts) -> i128 {
-        facts.facts.iter().filter_map(Fact::totals).map(|(up, down)| i128::from(up) - i128::from(down)).sum()
-    }
-
-    #[test]
-    fn a_counter_keeps_concurrent_increments_and_two_attempts_compensate_once() {
-        let good = add(&Facts::default(), 1, 5);
-        let bad = add(&good, 1, 1_000_000);
-        let attempt =
-            |at_ms| Difference { from: &bad, to: &good, at_ms, undoes_ms: None }.apply(bad.clone()).unwrap();
-
-        let concurrent = add(&bad, 1, 1);
-        assert_eq!(count(&merged(&merged(&attempt(7), &attempt(9)), &concurrent)), 6);
-    }
-
-    #[test]
-    fn a_difference_applies_once_keeps_later_updates_and_can_be_undone() {
-        let element = |name: u8| vec![2, 0, 0, 1, name];
-        let with = |facts: &Facts, name| update(facts, 1, |draft| draft.state(element(name), None));
-        let good = with(&add(&Facts::default(), 1, 5), b'a');
-        let bad =
-            with(&with(&update(&add(&good, 2, 100), 1, |draft| draft.remove(&element(b'a'))), b'b'), b'c');
-        let later = with(&add(&bad, 2, 1), b'c');
-
-        let rewind = Difference { from: &bad, to: &good, at_ms: 7, undoes_ms: None };
-        let rewound = rewind.apply(later.clone()).unwrap();
-        assert_eq!(rewound.content(), with(&add(&good, 2, 1), b'c').content());
-        assert_eq!(rewind.apply(rewound.clone()), Some(rewound.clone()));
-
-        let undo = Difference { from: &good, to: &bad, at_ms: 3, undoes_ms: Some(7) };
-        assert_eq!(undo.apply(rewound).unwrap().content(), later.content());
-    }
-
-    #[test]
-    fn a_removal_or_another_restore_since_the_plan_is_a_conflict() {
-        let good = add(&Facts::default(), 1, 5);
-        let bad = add(&good, 1, 100);
-        let rewind = |at_ms| Difference { from: &bad, to: &good, at_ms, undoes_ms: None };
-
-        let removed = update(&bad, 1, |draft| draft.remove(&[]));
-        assert_eq!(rewind(7).apply(add(&removed, 1, 1)), None);
-        assert_eq!(rewind(7).apply(rewind(5).apply(bad.clone()).unwrap()), None);
-    }
 }

@@ -5,12 +5,12 @@
 
 use super::ConsistentObject;
 use crate::{
-    client::Client, content::Content, error::PutError, index, object::nameless, restore::Restored,
-    rewind::KeyRewind, waves::read_in_waves,
+    client::Client, content::Content, error::PutError, index, restore::Restored, rewind::KeyRewind,
+    waves::read_in_waves,
 };
 use bytes::Bytes;
 use futures_util::stream::{self, Stream, StreamExt as _, TryStreamExt as _};
-use rondel_buckets::{Bucket, BucketType, Located, NameError, keys_field, parts};
+use rondel_buckets::{Bucket, BucketType, Located, NameError, RewindVerdict, keys_field, parts};
 use rondel_core::{
     message,
     proto::{Msg, Wire, id::RequestId},
@@ -26,6 +26,8 @@ const PAGE_KEYS: usize = 1_000;
 /// The most keys that a backup reads concurrently.
 const READS_AT_ONCE: usize = 16;
 const TOKEN_BYTES: usize = size_of::<u64>();
+/// The upper half of the request id of a restored or rewound value. It tells that value from an equal one of a client.
+const RESTORER: u128 = 0xFFFF_FFFF_7265_7764 << 64;
 
 /// Writes a value of a backup if the key has none or `replace` is set, and replies whether the key was restored.
 #[message(id = 2, reply = bool, released = none)]
@@ -154,6 +156,28 @@ impl Client {
     /// [`PutError`], also if either value expires: it may be a lock, whose holder a rewind can't inform. Trying again is
     /// harmless.
     pub async fn rewind_consistent(&self, row: &[u8], rewind: &KeyRewind) -> Result<bool, PutError> {
+        let step = self.read_consistent_step(row, rewind).await?;
+        if step.verdict != RewindVerdict::Due {
+            return Ok(step.verdict == RewindVerdict::Reached && !rewind.is_first);
+        }
+
+        let rewound = step.registers.alter(&step.row, &step.write).await;
+        Ok(rewound.map_err(RegisterError::into_request_error)?)
+    }
+
+    /// Returns what [`Client::rewind_consistent`] would find, and changes nothing.
+    ///
+    /// # Errors
+    /// As [`Client::rewind_consistent`].
+    pub async fn check_consistent_rewind(
+        &self,
+        row: &[u8],
+        rewind: &KeyRewind,
+    ) -> Result<RewindVerdict, PutError> {
+        Ok(self.read_consistent_step(row, rewind).await?.verdict)
+    }
+
+    async fn read_consistent_step(&self, row: &[u8], rewind: &KeyRewind) -> Result<RegisterStep, PutError> {
         let (bucket, key) = crate::restore::bucket_of(row)?;
         let Located { row, props, .. } = self.buckets.locate(&bucket, key)?;
         if !props.is_consistent() {
@@ -162,7 +186,7 @@ impl Client {
         let decode = |item: &Bytes| match decode_item(item) {
             None if !item.is_empty() => Err(refused("its value in the backup is malformed")),
             Some((_, content)) if content.expires_at_ms.is_some() => {
-                Err(refused("it expires, and may be a lock"))
+                Err(refused("it expires, and may be a lock; `backup restore --replace` overwrites it"))
             }
             decoded => Ok(decoded.unzip()),
         };
@@ -172,14 +196,23 @@ impl Client {
         let registers = self.registers_for(&props, None)?;
         let held = registers.get(&row).await.map_err(RegisterError::into_request_error)?;
         let token = held.as_ref().map(|held| held.token);
+        let is_restored =
+            held.as_ref().is_some_and(|held| held.value.sibling.request.0 >> 64 == RESTORER >> 64);
         let content = held.map(|held| held.value.sibling.content);
-        if content == to || content != from || rewind.undoes_ms.is_none() && token != from_token {
-            return Ok(content == to && !rewind.is_first);
-        }
 
-        let request = nameless(self.service.new_request_id());
-        let rewound = registers.alter(&row, &ConsistentRewind { token, content: to, request }).await;
-        Ok(rewound.map_err(RegisterError::into_request_error)?)
+        let verdict = if content == to {
+            RewindVerdict::Reached
+        } else if content == from && (token == from_token || is_restored) {
+            RewindVerdict::Due
+        } else {
+            RewindVerdict::Changed
+        };
+        let write = ConsistentRewind { token, content: to, request: self.new_restorer_id() };
+        Ok(RegisterStep { verdict, registers, row, write })
+    }
+
+    fn new_restorer_id(&self) -> RequestId {
+        RequestId(RESTORER | self.service.new_request_id().0 & u128::from(u64::MAX))
     }
 
     /// Scans the active consistent types, or only those whose `n_val` is `n`.
@@ -237,7 +270,7 @@ impl Client {
             let differs = |held: ConsistentObject| replace && held.sibling.content != content;
             registers.get(&row).await.map(|held| held.is_none_or(|held| differs(held.value)))
         } else {
-            let request = nameless(self.service.new_request_id());
+            let request = self.new_restorer_id();
             registers.alter(&row, &ConsistentRestore { content, ttl_ms, token, request, replace }).await
         };
         Ok(if is_restored.map_err(RegisterError::into_request_error)? {
@@ -246,6 +279,14 @@ impl Client {
             Restored::Stays
         })
     }
+}
+
+/// A consistent key compared with a step of a rewind, and the write that applies the step.
+struct RegisterStep {
+    verdict: RewindVerdict,
+    registers: Registers<ConsistentObject>,
+    row: Bytes,
+    write: ConsistentRewind,
 }
 
 /// The registers of a bucket type, and the snapshot through which a scan reads them, if any.

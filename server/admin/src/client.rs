@@ -215,6 +215,16 @@ impl AdminClient {
             .await
     }
 
+    /// As [`AdminClient::post_bytes`], for a request that changes nothing.
+    ///
+    /// # Errors
+    /// As [`AdminClient::get`].
+    #[doc(hidden)]
+    pub async fn get_with_bytes(&self, address: &str, path: &str, body: Bytes) -> Result<Answer, AdminError> {
+        self.send(address, Request::get(path).body(Full::from(body))?, self.timeout.max(RESTORE_TIMEOUT))
+            .await
+    }
+
     /// Fetches a resource of any length. The body of a successful response goes to `sink`, and is not in the [`Answer`].
     ///
     /// # Errors

@@ -18,6 +18,14 @@ pub(crate) struct Origin {
     pub(crate) restored_ms: u64,
 }
 
+impl super::Backups {
+    /// Returns the ids of the other clusters whose backups were restored into this one.
+    #[must_use]
+    pub fn restored_lineages(&self) -> Vec<String> {
+        Origin::all(self.cluster()).into_iter().map(|origin| origin.lineage).collect()
+    }
+}
+
 impl Origin {
     pub(crate) fn all(cluster: &Cluster) -> Vec<Self> {
         let sets = cluster.properties_of(SERVICE).current();

@@ -4,7 +4,8 @@
 //! record are therefore incomplete, and must not be restored. A restore is ordinary writes, which rebuild the indexes.
 
 use super::{
-    Backups, Holds, RestoreError, Row, SERVICE_MARKER, changes::ChangeScope, s3::BucketOutcome, user_id,
+    Backups, Holds, RestoreError, RewindVerdict, Row, SERVICE_MARKER, changes::ChangeScope,
+    s3::BucketOutcome, user_id,
 };
 use crate::{
     links::{has_type, part_name},
@@ -76,6 +77,13 @@ impl TableRecord {
             definition: BASE64_STANDARD.encode(definition.encode()),
             ..self.clone()
         })
+    }
+
+    /// Whether both tables have the same primary key.
+    #[must_use]
+    pub fn has_key_of(&self, other: &Self) -> bool {
+        let [own, other] = [self, other].map(|record| record.to_definition().map(|table| table.schema.keys));
+        own == other
     }
 
     fn to_definition(&self) -> Option<TableDefinition> {
@@ -218,6 +226,25 @@ impl Backups {
         let store = self.registry.tables().filter(|store| store.is_enabled());
         let store = store.ok_or_else(|| RestoreError::Bad("the cluster has no tables".into()))?;
         store.replace_item(table, from.as_ref(), to.as_ref(), is_first).await.map_err(restore_error)
+    }
+
+    pub(super) async fn check_item_rewind(
+        &self,
+        table: &str,
+        from: Option<Item>,
+        to: Option<Item>,
+    ) -> Result<RewindVerdict, RestoreError> {
+        let store = self.registry.tables().filter(|store| store.is_enabled());
+        let store = store.ok_or_else(|| RestoreError::Bad("the cluster has no tables".into()))?;
+        let table = store.table(table).await.map_err(restore_error)?;
+        let Some(item) = to.as_ref().or(from.as_ref()) else { return Ok(RewindVerdict::Reached) };
+
+        let held = store.get_item(&table, &table.schema().keys.extract(item)).await.map_err(restore_error)?;
+        Ok(match held {
+            held if held == to => RewindVerdict::Reached,
+            held if held == from => RewindVerdict::Due,
+            _ => RewindVerdict::Changed,
+        })
     }
 }
 

@@ -6,7 +6,7 @@ use super::{BackupMode, BucketService, NameStream, RestoreOptions, RowStream};
 use crate::backup::RestoreError;
 use bytes::Bytes;
 use futures_util::{future::BoxFuture, stream};
-use rondel_buckets::{Buckets, parts};
+use rondel_buckets::{Buckets, RewindVerdict, parts};
 use rondel_core::{
     Cluster,
     causal::VersionVector,
@@ -65,6 +65,20 @@ impl DataTypes {
 
         let values = [rewind.from.clone(), rewind.to.clone()];
         Ok(self.client.rewind(&key, values, (rewind.at_ms, rewind.undoes_ms), quorums).await?)
+    }
+
+    /// See [`Client::check_rewind`].
+    pub(crate) async fn check_rewind(
+        &self,
+        row: &[u8],
+        rewind: &KeyRewind,
+    ) -> Result<RewindVerdict, RestoreError> {
+        let (key, props) = self
+            .key_of(row)
+            .ok_or_else(|| RestoreError::Bad("the cluster lacks its bucket type".to_owned()))?;
+
+        let values = [rewind.from.clone(), rewind.to.clone()];
+        Ok(self.client.check_rewind(&key, values, Reads::default().of_core(&props)?).await?)
     }
 
     async fn restore_row(

@@ -186,7 +186,8 @@ pub enum BackupPart {
     S3Keys,
 }
 
-/// The response to `POST /v1/backup/rewind`. Steps are named by their indexes in the request. All others were applied.
+/// The response to `POST /v1/backup/rewind` and `GET /v1/backup/rewind-check`. Steps are named by their indexes in the
+/// request. All others were applied, or would be.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Rewound {
@@ -196,6 +197,9 @@ pub struct Rewound {
     pub left: BTreeMap<usize, String>,
     /// The steps that a retry would not help, with the reasons.
     pub refused: BTreeMap<usize, String>,
+    /// The keys that a check has found to have their targets already.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub reached: BTreeSet<usize>,
 }
 
 impl Notice {
@@ -359,6 +363,9 @@ pub struct OwnOrigin {
     pub origin: Origin,
     /// A Unix time that has passed even if the cluster's clocks have jumped ahead. Earlier releases report none.
     pub passed_ms: Option<u64>,
+    /// The ids of the other clusters whose backups were restored into this one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restored_from: Vec<String>,
 }
 
 /// The response to `POST /v1/backup/settings`.

@@ -28,8 +28,8 @@ use rondel_core::{
 use rondel_kv::Restored;
 use rondel_server::{
     backup::{
-        Backups, Cursors, Frame, RewindOptions, RingRange, Row, Rows, Settings, TableRecord,
-        s3::BucketOutcome,
+        Backups, Cursors, Frame, RestoreError, RewindOptions, RewindVerdict, RingRange, Row, Rows, Settings,
+        TableRecord, s3::BucketOutcome,
     },
     links::consistent_types,
     services::RestoreOptions,
@@ -87,6 +87,8 @@ fn routes() -> impl Iterator<Item = (&'static str, Methods<BackupSource>)> {
         // Earlier releases ignore `keep_history`, and lack this route. So a client that depends on it posts here.
         ("/v1/backup/history", post(restore)),
         ("/v1/backup/rewind", post(rewind)),
+        // Earlier releases would ignore a parameter of `rewind`, and write.
+        ("/v1/backup/rewind-check", get(check_rewind)),
         ("/v1/backup/origin", get(own_origin).post(origin)),
         ("/v1/backup/tokens", get(tokens).post(raise_tokens)),
         ("/v1/backup/tables", get(has_table).post(restore_table)),
@@ -120,7 +122,8 @@ async fn adopt(
 async fn own_origin(State(node): State<BackupSource>) -> Answer<OwnOrigin> {
     let backups = node.get()?;
     let origin = Origin { lineage: backups.settings().lineage, began_ms: backups.synced_ms().await };
-    Ok(Json(OwnOrigin { origin, passed_ms: Some(node.get()?.cluster().env().passed_ms()) }))
+    let passed_ms = Some(backups.cluster().env().passed_ms());
+    Ok(Json(OwnOrigin { origin, passed_ms, restored_from: backups.restored_lineages() }))
 }
 
 async fn origin(
@@ -399,16 +402,34 @@ async fn rewind(
     let backups = node.get()?;
     let rows = read_rows(body).await?;
 
+    let verdict = |is_applied| if is_applied { RewindVerdict::Due } else { RewindVerdict::Changed };
+    let outcomes = backups.rewind_all(rows.as_chunks().0, options).await;
+    Ok(Json(rewound(outcomes.into_iter().map(|outcome| outcome.map(verdict)))))
+}
+
+/// Reports what [`rewind`] would do, also for S3 keys.
+async fn check_rewind(
+    State(node): State<BackupSource>,
+    Query(options): Query<RewindOptions>,
+    body: Body,
+) -> Answer<Rewound> {
+    let backups = node.get()?;
+    let rows = read_rows(body).await?;
+    Ok(Json(rewound(backups.check_rewinds(rows.as_chunks().0, options).await)))
+}
+
+fn rewound(outcomes: impl IntoIterator<Item = Result<RewindVerdict, RestoreError>>) -> Rewound {
     let mut rewound = Rewound::default();
-    for (index, outcome) in backups.rewind_all(rows.as_chunks().0, options).await.into_iter().enumerate() {
+    for (index, outcome) in outcomes.into_iter().enumerate() {
         match outcome {
-            Ok(true) => {}
-            Ok(false) => _ = rewound.conflicts.insert(index),
+            Ok(RewindVerdict::Due) => {}
+            Ok(RewindVerdict::Reached) => _ = rewound.reached.insert(index),
+            Ok(RewindVerdict::Changed) => _ = rewound.conflicts.insert(index),
             Err(error) if error.may_pass() => _ = rewound.left.insert(index, error.to_string()),
             Err(error) => _ = rewound.refused.insert(index, error.to_string()),
         }
     }
-    Ok(Json(rewound))
+    rewound
 }
 
 async fn read_rows(body: Body) -> Result<Vec<Row>, ErrorResponse> {

@@ -301,6 +301,12 @@ impl VersionRecord {
         self.etag.is_none()
     }
 
+    /// Whether the version has an id of its own, unlike a null version.
+    #[must_use]
+    pub fn has_version_id(&self) -> bool {
+        !self.is_null
+    }
+
     /// Whether the record is [extended](super).
     #[must_use]
     pub fn is_extended(&self) -> bool {
@@ -338,21 +344,41 @@ impl VersionRecord {
         self.modified_ms
     }
 
-    /// Returns a hash of the data, headers and tags.
+    /// Returns a hash of all that a restore brings back, except the version's id and time.
     pub(crate) fn content_mark(&self) -> [u8; 16] {
-        crate::backup::Row::mark_of(
-            serde_json::json!([self.etag, self.size, self.headers, self.tags]).to_string().as_bytes(),
+        let content = serde_json::json!([self.exact_content(), self.retention, self.is_encrypted]);
+        crate::backup::Row::mark_of(content.to_string().as_bytes())
+    }
+
+    /// Whether this version has the content of `other`. It may be protected better, since a bucket's defaults can demand that.
+    pub(super) fn has_content_of(&self, other: &Self, now_ms: u64) -> bool {
+        let covers = |wanted: RetentionRecord| {
+            self.retention.is_some_and(|own| {
+                own.until_ms >= wanted.until_ms && (own.is_compliance || !wanted.is_compliance)
+            })
+        };
+        self.exact_content() == other.exact_content()
+            && (self.is_encrypted || !other.is_encrypted)
+            && other.retention.filter(|retention| retention.until_ms > now_ms).is_none_or(covers)
+    }
+
+    fn exact_content(&self) -> impl PartialEq + Serialize {
+        (
+            &self.etag,
+            self.size,
+            &self.headers,
+            &self.tags,
+            &self.checksum,
+            self.is_public,
+            self.has_legal_hold,
         )
     }
 
-    /// Whether this version has the content of `original`. A put gives the data of a multipart upload another ETag, so
-    /// there one since `since_ms` is judged by the rest.
-    pub(super) fn is_copy_of(&self, original: &Self, since_ms: u64) -> bool {
-        let is_multipart = |record: &Self| record.etag.as_ref().is_some_and(|etag| etag.contains('-'));
-        let may_have_data = self.etag == original.etag
-            || is_multipart(original) && !is_multipart(self) && self.modified_ms >= since_ms;
-        may_have_data
-            && (self.size, &self.headers, &self.tags) == (original.size, &original.headers, &original.tags)
+    /// Makes the version private unless the key's `present` object is public. Returns whether the ACL has changed.
+    pub fn narrow_acl_to(&mut self, present: Option<&Self>) -> bool {
+        let was_public = self.is_public;
+        self.is_public &= present.is_some_and(|present| present.is_public);
+        was_public != self.is_public
     }
 
     /// Whether the cluster stores the version encrypted. A backup receives its plain text.
