@@ -185,6 +185,9 @@ rondel backup get /mnt/backup --at 1h --bucket carts --key ann
 rondel backup rewind /mnt/backup --bucket carts --to 2026-12-01T10:00 --until 2026-12-01T10:20 --plan repair
 rondel backup apply repair
 rondel backup apply repair --undo
+rondel backup pin /mnt/backup 2026-12-01T09-58-00Z
+rondel backup unpin /mnt/backup 2026-12-01T09-58-00Z
+rondel backup remove /mnt/backup 2026-12-01T09-58-00Z --dependents
 rondel backup key generate /etc/rondel/backup.keys
 rondel link
 rondel link list

@@ -88,6 +88,17 @@ impl<'a> Cluster<'a> {
         self.first_answer(path, async |client, address| client.post(address, path, body).await).await
     }
 
+    pub(crate) async fn get_with_bytes<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: Bytes,
+    ) -> Result<T, ClusterError> {
+        self.first_answer(path, async |client, address| {
+            client.get_with_bytes(address, path, body.clone()).await
+        })
+        .await
+    }
+
     /// Fetches the members, and the nodes that were unreachable at some time in the last `period`.
     pub(crate) async fn members(&self, period: Duration) -> Result<Members, ClusterError> {
         self.get(&format!("/v1/backup/members?within_ms={}", period.as_millis())).await

@@ -16,6 +16,7 @@ mod create;
 mod directory;
 mod list;
 mod remote;
+mod remove;
 mod restore;
 mod rewind;
 mod runtime;
@@ -30,10 +31,11 @@ pub use create::{CreateError, CreateEvent, CreateOptions, CreateReport, create};
 pub use directory::{BackupKeys, Directory, DirectoryCache, DirectoryError, FORMAT_MAX, name_at};
 pub use list::{Summary, list};
 pub use remote::S3Config;
+pub use remove::{RemoveError, remove};
 pub use restore::{RestoreError, RestoreEvent, RestoreOptions, RestoreReport, restore};
 pub use rewind::{
-    ApplyEvent, ApplyReport, PlanReport, PlannedChange, RewindError, RewindRequest, apply_rewind,
-    first_backup_after, plan_rewind,
+    ApplyEvent, ApplyReport, KeyFate, PlanOptions, PlanReport, PlannedChange, RewindError, RewindRequest,
+    SavedPlan, apply_rewind, check_rewind, first_backup_after, plan_rewind, plan_rewind_with,
 };
 pub use rondel_dynamodb_model::item_to_json;
 pub use rondel_server::backup::{Gap, RowContent, Skipped};

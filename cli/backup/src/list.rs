@@ -1,6 +1,6 @@
 //! Lists the backups of a directory from their manifests, without reading any data file.
 
-use crate::directory::{Directory, DirectoryError, Manifest};
+use crate::directory::{Directory, DirectoryError, Manifest, Mark};
 use rondel_server::backup::{Gap, Skipped};
 use std::collections::BTreeMap;
 
@@ -20,6 +20,8 @@ pub struct Summary {
     pub gaps: Vec<Gap>,
     /// The damaged keys that the backup could not read.
     pub skipped: Vec<Skipped>,
+    /// Whether retention [spares it](Directory::set_pinned).
+    pub is_pinned: bool,
 }
 
 impl Summary {
@@ -31,6 +33,7 @@ impl Summary {
             bytes: manifest.sized_files().map(|(_, bytes)| bytes).sum(),
             gaps: manifest.gaps.clone(),
             skipped: manifest.skipped.iter().cloned().collect(),
+            is_pinned: false,
         }
     }
 }
@@ -44,10 +47,14 @@ pub fn list(
 ) -> Result<BTreeMap<String, Result<Summary, DirectoryError>>, DirectoryError> {
     directory.check_keys()?;
 
+    let pinned = directory.marked(Mark::Pinned)?;
     let entry = |name: String| match directory.manifest(&name) {
         // Another process has removed it since the listing.
         Err(_) if !directory.contains(&name) => None,
-        manifest => Some((name, manifest.map(|manifest| Summary::of(&manifest)))),
+        manifest => {
+            let is_pinned = pinned.contains(&name);
+            Some((name, manifest.map(|manifest| Summary { is_pinned, ..Summary::of(&manifest) })))
+        }
     };
     Ok(directory.names()?.into_iter().filter_map(entry).collect())
 }

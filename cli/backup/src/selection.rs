@@ -6,6 +6,7 @@ use crate::{
     restore::select,
 };
 use bytes::Bytes;
+use std::collections::BTreeSet;
 
 /// A backup, by its name or by a time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,9 +16,11 @@ pub enum Moment {
     Backup(String),
     /// The last backup that has no write after this time, in milliseconds since 1970.
     Time(u64),
+    /// The backup with exactly this name.
+    Named(String),
 }
 
-/// The keys that a command is about. The fields are those of [`RestoreOptions`], and the default selects all.
+/// The keys that a command is about. The default selects all.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Selection {
@@ -27,12 +30,27 @@ pub struct Selection {
     pub bucket: Option<Bytes>,
     /// See [`RestoreOptions::key`].
     pub key: Option<Bytes>,
+    /// Only these keys, unless it is empty.
+    pub keys: BTreeSet<Bytes>,
+    /// Only the keys that begin with these bytes.
+    pub prefix: Option<Bytes>,
 }
 
 impl Selection {
     pub(crate) fn to_options(&self) -> RestoreOptions {
-        let Self { bucket_type, bucket, key } = self.clone();
+        let Self { bucket_type, bucket, key, .. } = self.clone();
         RestoreOptions { bucket_type, bucket, key, ..RestoreOptions::default() }
+    }
+
+    /// Whether it selects only some keys of its buckets.
+    pub(crate) fn names_keys(&self) -> bool {
+        self.key.is_some() || !self.keys.is_empty() || self.prefix.is_some()
+    }
+
+    /// Whether a key passes the list and the prefix.
+    pub(crate) fn admits(&self, key: &[u8]) -> bool {
+        (self.keys.is_empty() || self.keys.contains(key))
+            && self.prefix.as_ref().is_none_or(|prefix| key.starts_with(prefix))
     }
 }
 
@@ -42,7 +60,7 @@ impl Selection {
 pub struct ChosenBackup {
     /// Its name.
     pub name: String,
-    /// A warning if it may have later writes.
+    /// A warning if it may have later writes, or stands in for a name.
     pub warning: Option<String>,
 }
 
@@ -54,9 +72,15 @@ pub fn choose(directory: &Directory, at: Option<&Moment>) -> Result<ChosenBackup
     directory.check_keys()?;
     let at_ms = match at {
         Some(Moment::Time(at_ms)) => *at_ms,
-        Some(Moment::Backup(name)) => {
-            return Ok(ChosenBackup { name: select::backup(directory, Some(name))?, warning: None });
+        Some(Moment::Backup(wanted)) => {
+            let name = select::backup(directory, Some(wanted))?;
+            let warning = format!("there is no backup {wanted}, so the earlier {name} stands in for it");
+            return Ok(ChosenBackup {
+                warning: (date_of(&name) != date_of(wanted)).then_some(warning),
+                name,
+            });
         }
+        Some(Moment::Named(name)) => return choose_named(directory, name),
         None => return Ok(ChosenBackup { name: select::backup(directory, None)?, warning: None }),
     };
 
@@ -76,4 +100,17 @@ pub fn choose(directory: &Directory, at: Option<&Moment>) -> Result<ChosenBackup
         .into_iter()
         .next()
         .map_or(RestoreError::NoBackup, |oldest| RestoreError::NoBackupThatOld { oldest }))
+}
+
+fn choose_named(directory: &Directory, name: &str) -> Result<ChosenBackup, RestoreError> {
+    let all = directory.names()?;
+    // After a clock was ahead, a name has a prefix that operators may leave out.
+    match all.iter().find(|other| *other == name).or_else(|| all.iter().rfind(|other| date_of(other) == name))
+    {
+        Some(name) => Ok(ChosenBackup { name: name.clone(), warning: None }),
+        None => {
+            let earlier = all.into_iter().rfind(|other| date_of(other) < date_of(name));
+            Err(RestoreError::NoSuchBackup { name: name.to_owned(), earlier })
+        }
+    }
 }

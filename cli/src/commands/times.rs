@@ -1,11 +1,29 @@
 //! Parsers for durations and timestamps on the command line.
 
+mod spelling;
+
 use rondel_backup::{Moment, name_at};
 use rondel_kv::PropsChange;
 use time::{Date, Month, OffsetDateTime, UtcOffset};
 
-/// Parses a duration such as `90`, `5m` or `30d` into seconds.
+/// A Unix time with more digits than this is in milliseconds, or a mistake.
+const UNIX_SECONDS_DIGITS_MAX: usize = 11;
+
+/// Parses a duration such as `90`, `5m`, `1h30m` or `30 days` into seconds.
 pub(super) fn seconds(text: &str) -> Result<u64, String> {
+    let terms = spelling::duration_terms(text);
+    let is_zero =
+        |term: &&String| terms.len() > 1 && term.trim_start_matches('0').starts_with(char::is_alphabetic);
+    let total = terms
+        .iter()
+        .filter(|term| !is_zero(term))
+        .map(|term| seconds_of_term(term))
+        .sum::<Result<u64, _>>()?;
+    // The sum has the limits of a single term.
+    seconds_of_term(&total.to_string())
+}
+
+fn seconds_of_term(text: &str) -> Result<u64, String> {
     let mut change = PropsChange::default();
     // The property's error offers `off`, which no flag takes.
     change.set_text("ttl", text).map_err(|wrong| format!("it {}", wrong.why.trim_end_matches(", or off")))?;
@@ -24,37 +42,61 @@ pub(super) fn retention(text: &str) -> Result<u64, String> {
     }
 }
 
-/// Parses an ISO 8601 date, with or without a time, into the form of a [backup's name](name_at). Such a name is accepted
-/// too. A time without an offset is in UTC, and fractions of a second are dropped.
-pub(super) fn moment(text: &str) -> Result<String, String> {
+/// Parses the name of a backup, a time as [`unix_ms`] does, `now`, or an age with a unit, such as `10m` or `2 hours ago`.
+pub(super) fn backup_moment(text: &str) -> Result<Moment, String> {
+    let text = text.trim();
     // A backup's name may have that of another backup as a prefix.
     let date = text.rsplit_once("Z_").map_or(text, |(_, date)| date);
-    unix_ms(date).map(name_at)
-}
-
-/// Parses the name of a backup, an ISO 8601 date as [`moment`] does, or an age with a unit, such as `10m`.
-pub(super) fn backup_moment(text: &str) -> Result<Moment, String> {
-    if let Ok(name) = moment(text) {
-        return Ok(if text.ends_with(&name) { Moment::Backup(name) } else { Moment::Time(exact_ms(text)?) });
+    match exact_ms(date) {
+        Ok(unix_ms) if name_at(unix_ms).eq_ignore_ascii_case(date) => {
+            return Ok(Moment::Named(text.to_ascii_uppercase()));
+        }
+        Ok(unix_ms) if date == text => return Ok(Moment::Time(unix_ms)),
+        _ if text.eq_ignore_ascii_case("now") => return Ok(Moment::Time(crate::rt::unix_ms())),
+        _ => {}
     }
 
-    let age = seconds(text).ok().filter(|_| text.ends_with(char::is_alphabetic));
+    let age = text.strip_suffix(" ago").unwrap_or(text);
+    let age = seconds(age).ok().filter(|_| age.ends_with(char::is_alphabetic));
     let age = age.ok_or("give the name of a backup, an age such as 10m, or a time such as 2026-12-01T10:00 (UTC) or 2026-12-01T12:00+02:00")?;
     Ok(Moment::Time(crate::rt::unix_ms().saturating_sub(age.saturating_mul(1000))))
 }
 
-/// Parses an ISO 8601 date as [`moment`] does, into Unix milliseconds.
+/// Formats a time for people: `2026-12-01 10:00:00 UTC`.
+pub(super) fn utc(unix_ms: u64) -> String {
+    let name = name_at(unix_ms);
+    let (date, time) = name.trim_end_matches('Z').split_once('T').unwrap_or_default();
+    format!("{date} {} UTC", time.replace('-', ":"))
+}
+
+/// Parses an ISO 8601 date with or without a time, a time of today, `@` and a Unix time, or what `date` prints. A time
+/// without an offset is in UTC, and fractions of a second are dropped.
 pub(super) fn unix_ms(date: &str) -> Result<u64, String> {
     exact_ms(date).map(|unix_ms| unix_ms - unix_ms % 1000)
 }
 
 /// As [`unix_ms`], but keeps the fraction of a second.
 fn exact_ms(date: &str) -> Result<u64, String> {
-    let at = parse_moment(&date.trim().to_ascii_uppercase());
-    at.and_then(|at| u64::try_from(at.unix_timestamp_nanos().div_euclid(1_000_000)).ok()).ok_or_else(|| {
+    let date = date.trim().to_ascii_uppercase();
+    let unix_ms = match date.strip_prefix('@') {
+        Some(number) => parse_unix_time(number),
+        None => {
+            let now = name_at(crate::rt::unix_ms());
+            let at = parse_moment(&spelling::to_iso_8601(&date, now.split('T').next().unwrap_or_default()));
+            at.and_then(|at| u64::try_from(at.unix_timestamp_nanos().div_euclid(1_000_000)).ok())
+        }
+    };
+    unix_ms.ok_or_else(|| {
         "give a date and time as in ISO 8601, such as 2026-12-01T10:00 (UTC) or 2026-12-01T12:00+02:00"
             .to_owned()
     })
+}
+
+fn parse_unix_time(number: &str) -> Option<u64> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
+    let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    let is_valid = is_digits(whole) && is_digits(fraction) && whole.len() <= UNIX_SECONDS_DIGITS_MAX;
+    is_valid.then(|| format!("{whole}{fraction:0<3.3}").parse().ok())?
 }
 
 fn parse_moment(text: &str) -> Option<OffsetDateTime> {
@@ -119,6 +161,10 @@ fn pairs(text: &str, separator: char) -> Option<Vec<u8>> {
 mod tests {
     use super::*;
 
+    fn moment(text: &str) -> Result<String, String> {
+        unix_ms(text).map(name_at)
+    }
+
     #[test]
     fn the_usual_forms_of_iso_8601_and_the_names_of_backups_are_read() {
         for text in [
@@ -138,6 +184,15 @@ mod tests {
             "2026-12-01 06:30:00 -0330",
             "2026-11-30T23:00-11:00",
             "2026-12-01 10:00:00 UTC",
+            "@1796119200",
+            "@1796119200.25",
+            "Tue Dec  1 10:00:00 UTC 2026",
+            "Tue Dec  1 10:00:00 AM UTC 2026",
+            "Tue 01 Dec 2026 01:00:00 PM +03",
+            "Tue, 01 Dec 2026 10:00:00 GMT",
+            "Tue, 1 Dec 2026 05:00:00 -0500",
+            "2026-12-01 10:00:00.123456789 +0000 UTC",
+            "2026-12-01 11:00:00.1 +0100 CET m=+0.000012",
         ] {
             assert_eq!(moment(text).as_deref(), Ok("2026-12-01T10-00-00Z"), "{text}");
         }
@@ -170,8 +225,34 @@ mod tests {
             "2026-12-01 10:00 CET",
             "2026-12-01 10:00 PM",
             "202é-12-01",
+            "Tue Dec  1 10:00:00 CST 2026",
+            "Tue Dec  1 13:00:00 PM UTC 2026",
+            "2026-12-01 10:00 +0100 PM",
+            "@1796119200000",
+            "10:00 PM",
         ] {
             assert!(moment(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_name_is_no_time_and_a_time_of_day_is_one_of_today() {
+        for name in ["2026-12-01T10-00-00Z", "2030-01-01T00-00-00Z_2026-12-01T10-00-00Z"] {
+            assert_eq!(backup_moment(name), Ok(Moment::Named(name.into())));
+        }
+        assert_eq!(spelling::to_iso_8601("9:05 +02", "2026-12-01"), "2026-12-01 09:05 +02");
+        assert!(moment("10:00").unwrap().ends_with("T10-00-00Z"));
+        assert_eq!(utc(1_796_119_200_999), "2026-12-01 10:00:00 UTC");
+    }
+
+    #[test]
+    fn a_duration_may_have_several_terms_and_whole_words() {
+        for text in ["1h30m", "1h30m0s", "90min", "1 hour 30 Minutes", "5400 secs"] {
+            assert_eq!(seconds(text), Ok(5_400), "{text}");
+            assert!(matches!(backup_moment(&format!("{text} ago")), Ok(Moment::Time(_))), "{text}");
+        }
+        for text in ["1h30", "1h30M", "10ms", "1.5h", "1 month", "0h0m", "-5m"] {
+            assert!(seconds(text).is_err(), "{text}");
         }
     }
 

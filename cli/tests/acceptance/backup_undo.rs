@@ -10,40 +10,40 @@ use crate::{
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
-const DEFINITION: &str = r#"{
+pub(crate) const DEFINITION: &str = r#"{
     "TableName": "orders", "BillingMode": "PAY_PER_REQUEST",
     "KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}],
     "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "N"}]
 }"#;
 
 /// A cluster with its backup directory.
-struct Site {
-    dev: Dev,
-    copies: String,
+pub(crate) struct Site {
+    pub(crate) dev: Dev,
+    pub(crate) copies: String,
 }
 
 impl Site {
-    fn new(dev: Dev) -> Self {
+    pub(crate) fn new(dev: Dev) -> Self {
         let copies = dev.scratch("copies").to_str().unwrap().to_owned();
         Self { dev, copies }
     }
 
-    fn run(&self, line: &str) -> Ended {
+    pub(crate) fn run(&self, line: &str) -> Ended {
         run_in(&self.dev, &Vec::from_iter(line.split(' ')))
     }
 
     /// Takes a backup, and returns its name.
-    fn create(&self) -> String {
+    pub(crate) fn create(&self) -> String {
         admin(&self.dev, &format!("backup create {}", self.copies))["name"].as_str().unwrap().to_owned()
     }
 
     /// Runs a command that needs no cluster.
-    fn inspect(&self, verb: &str, flags: &str) -> Ended {
+    pub(crate) fn inspect(&self, verb: &str, flags: &str) -> Ended {
         rondel(["backup", verb, &self.copies].into_iter().chain(flags.split(' ')))
     }
 
     /// Saves a plan, and returns its path and the numbers of keys to revert, recreate and delete.
-    fn plan(&self, name: &str, flags: &str) -> (String, [u64; 3]) {
+    pub(crate) fn plan(&self, name: &str, flags: &str) -> (String, [u64; 3]) {
         let plan = self.dev.scratch(name).to_str().unwrap().to_owned();
         let report = admin(&self.dev, &format!("backup rewind {} --plan {plan} {flags}", self.copies));
         (plan, counts(&report, ["revert", "recreate", "delete"]))
@@ -95,7 +95,7 @@ fn a_rewind_undoes_a_bad_deploy_and_keeps_later_writes() {
     site.run(&format!("{refused} --to {good} --key absent")).fails(4, &["absent"]);
 
     let (plan, planned) = site.plan("plan", &format!("--bucket b --to {deployed} --until {stopped}"));
-    assert_eq!(planned, [3, 1, 1]);
+    assert_eq!(planned, [2, 1, 1], "the plan foresees the conflict at key 3");
     assert_eq!(objects(&site.dev, "b"), damaged, "a plan changes nothing");
     for _ in 0..2 {
         let applied = site.run(&format!("backup apply {plan}"));

@@ -10,7 +10,10 @@ use crate::{
     directory::{Directory, DirectoryError, Packs},
 };
 use rondel_server::backup::{Row, RowContent};
-use std::io::{self, Write};
+use std::{
+    cmp::Ordering,
+    io::{self, Write},
+};
 
 /// How a key differs between an earlier and a later backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,8 +56,8 @@ pub fn diff(
 ) -> Result<DiffReport, RestoreError> {
     let from = choose(directory, Some(from))?;
     let to = choose(directory, to)?;
-    let earlier = BackupState::open(directory, from.name.clone(), selection)?;
-    let later = BackupState::open(directory, to.name.clone(), selection)?;
+    let later = BackupState::open_resolved(directory, to.name.clone(), selection)?;
+    let earlier = BackupState::open(directory, from.name.clone(), &later.selection)?;
     if earlier.options.selected_type().is_some()
         && !earlier.has_selected_bucket()?
         && !later.has_selected_bucket()?
@@ -65,8 +68,18 @@ pub fn diff(
     let unchanged = compare(&earlier, &later, |row, change, _| {
         on_key(row.names().unwrap_or([&row.row, b"", b""]), change)
     })?;
-    let warnings =
-        [from.warning, to.warning].into_iter().flatten().chain(gap_warnings([&earlier, &later])).collect();
+    let order = match from.name.cmp(&to.name) {
+        Ordering::Less => None,
+        Ordering::Equal => Some(format!("both times select the backup {}, so nothing can differ", to.name)),
+        Ordering::Greater => {
+            Some("--from is later than --to, so the changes are shown in reverse".to_owned())
+        }
+    };
+    let warnings = [from.warning, to.warning, order]
+        .into_iter()
+        .flatten()
+        .chain(gap_warnings([&earlier, &later]))
+        .collect();
     Ok(DiffReport { from: from.name, to: to.name, unchanged, warnings })
 }
 
@@ -109,10 +122,13 @@ pub(crate) fn gap_warnings(backups: [&BackupState<'_>; 2]) -> Vec<String> {
 }
 
 pub(crate) fn nothing_selected(backup: &BackupState<'_>) -> RestoreError {
-    RestoreError::NothingSelected {
-        name: backup.name.clone(),
-        selection: backup.options.selection().unwrap_or_default(),
-    }
+    let BackupState { directory, name, chain, settings, selection, options } = backup;
+    let is_filtered = selection.prefix.is_some() || !selection.keys.is_empty();
+    let filter = if is_filtered { "selected key in the " } else { "" };
+
+    let named = options.selection().unwrap_or_default();
+    let namesakes = options.namesakes(directory, chain, &settings.tables);
+    RestoreError::NothingSelected { name: name.clone(), selection: format!("{filter}{named}{namesakes}") }
 }
 
 /// What a backup holds for one key.
@@ -138,7 +154,7 @@ pub fn get(
     s3_data: &mut dyn Write,
 ) -> Result<BackedUpKey, RestoreError> {
     let chosen = choose(directory, at)?;
-    let backup = BackupState::open(directory, chosen.name.clone(), selection)?;
+    let backup = BackupState::open_resolved(directory, chosen.name.clone(), selection)?;
     let mut warnings: Vec<String> =
         chosen.warning.into_iter().chain(gap_warnings([&backup; 2]).pop()).collect();
     let is_doubtful = backup.skipped().next().is_some() || !gap_warnings([&backup; 2]).is_empty();

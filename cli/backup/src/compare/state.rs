@@ -6,7 +6,8 @@ use crate::{
     restore::s3::{S3_TYPE, selected},
     sorting::{PositionSet, Sorter, split, split_hash},
 };
-use rondel_server::backup::{Row, Skipped, s3::VersionRecord};
+use bytes::Bytes;
+use rondel_server::backup::{Row, Skipped, TableRecord, s3::VersionRecord};
 
 /// One backup, and the keys of it that are selected.
 pub(crate) struct BackupState<'a> {
@@ -14,6 +15,8 @@ pub(crate) struct BackupState<'a> {
     pub(crate) name: String,
     pub(crate) chain: Vec<Manifest>,
     pub(crate) settings: SettingsFile,
+    pub(crate) selection: Selection,
+    /// The selection without its list of keys and its prefix.
     pub(crate) options: RestoreOptions,
 }
 
@@ -25,8 +28,85 @@ impl<'a> BackupState<'a> {
     ) -> Result<Self, DirectoryError> {
         let chain = directory.chain(&name)?;
         let settings = directory.settings_file(&chain[0])?;
-        let options = selection.to_options().resolve_table(settings.tables.iter().map(|table| &*table.name));
-        Ok(Self { directory, name, chain, settings, options })
+        let tables = || settings.tables.iter().map(|table| &*table.name);
+        let options = selection.to_options().resolve_table(tables());
+
+        // The key of an item has many spellings in JSON.
+        let spelt = |key: &Bytes| {
+            RestoreOptions { key: Some(key.clone()), ..options.clone() }.resolve_table(tables()).key
+        };
+        let selection =
+            Selection { keys: selection.keys.iter().filter_map(spelt).collect(), ..selection.clone() };
+        Ok(Self { directory, name, chain, settings, selection, options })
+    }
+
+    /// As [`BackupState::open`], and reads a bucket `TYPE/NAME` by this backup. Open the others with its `selection`.
+    pub(crate) fn open_resolved(
+        directory: &'a Directory,
+        name: String,
+        selection: &Selection,
+    ) -> Result<Self, DirectoryError> {
+        let Self { name, chain, settings, .. } = Self::open(directory, name, selection)?;
+        let resolved = selection.to_options().resolve_type(directory, &chain, &settings.settings.sets)?;
+        let RestoreOptions { bucket_type, bucket, .. } = resolved;
+        Self::open(directory, name, &Selection { bucket_type, bucket, ..selection.clone() })
+    }
+
+    /// Describes the selection, in the same words for all its spellings.
+    pub(crate) fn describe_selection(&self) -> String {
+        let text = |name: &[u8]| String::from_utf8_lossy(name).escape_debug().to_string();
+        let kind = text(self.options.selected_type().unwrap_or_default());
+        let is_s3 = self.options.bucket_type.is_none()
+            && selected(self.directory, &RestoreOptions { key: None, ..self.options.clone() }, &self.chain)
+                .next()
+                .is_some();
+        let mut described = match &self.options.bucket {
+            Some(bucket) if is_s3 => format!("the bucket {}", text(bucket)),
+            Some(bucket) => format!("the bucket {kind}/{}", text(bucket)),
+            None => format!("the type {kind}"),
+        };
+
+        let Selection { key, keys, prefix, .. } = &self.selection;
+        described.extend(key.iter().map(|key| format!(", only the key `{}`", text(key))));
+        described.extend(prefix.iter().map(|prefix| format!(", only the prefix `{}`", text(prefix))));
+        described.extend((!keys.is_empty()).then(|| format!(", only {} listed keys", keys.len())));
+        described
+    }
+
+    pub(crate) fn selects_tables(&self) -> bool {
+        self.settings.tables.iter().any(|table| self.options.includes_table(table))
+    }
+
+    /// Returns the names of the tables that have another primary key in an earlier backup.
+    pub(crate) fn tables_rekeyed_since(&self, earlier: &Self) -> Vec<&str> {
+        let is_rekeyed = |table: &&TableRecord| {
+            earlier.settings.tables.iter().any(|other| other.name == table.name && !other.has_key_of(table))
+        };
+        self.settings.tables.iter().filter(is_rekeyed).map(|table| &*table.name).collect()
+    }
+
+    /// Counts the selected S3 objects with version ids that only an earlier backup has.
+    pub(crate) fn count_versions_gone_since(&self, earlier: &Self) -> Result<u64, DirectoryError> {
+        let mut sorter = Sorter::default();
+        for (backup, is_later) in [(earlier, 0), (self, 1)] {
+            backup.visit_s3_versions(|_, bucket, record, _| {
+                let serial = u128::from(record.serial);
+                let name = [bucket.as_bytes(), b"/", record.key.as_bytes(), &serial.to_le_bytes()].concat();
+                let [high, low] = split_hash(Row::mark_of(&name));
+                if record.is_delete_marker() || !record.has_version_id() {
+                    Ok(())
+                } else {
+                    sorter.push([high, low, is_later])
+                }
+            })?;
+        }
+
+        let mut gone = 0;
+        let mut versions = sorter.into_sorted()?;
+        while let Some(version @ [_, _, is_later]) = versions.next().transpose()? {
+            gone += u64::from(is_later == 0 && !versions.has_more_of(&version));
+        }
+        Ok(gone)
     }
 
     /// Calls `visit` with each selected row, in the same order each time. The row of a deleted key may be among them.
@@ -39,8 +119,11 @@ impl<'a> BackupState<'a> {
         }
 
         let has_table = |name: &str| self.settings.tables.iter().any(|table| table.name == name);
-        let is_selected =
-            |row: &Row| self.options.includes_row(row) && row.table_name().is_none_or(has_table);
+        let is_selected = |row: &Row| {
+            self.options.includes_row(row)
+                && row.table_name().is_none_or(has_table)
+                && row.names().is_none_or(|[_, _, key]| self.selection.admits(key))
+        };
         let mut rows = ChainRows::new(self.directory, &self.chain, is_selected);
         let hide_losers = self.settings.settings.hide_losers();
         rows.by_ref().try_for_each(|row| visit(hide_losers(row?)))?;
@@ -89,7 +172,8 @@ impl<'a> BackupState<'a> {
         for (position, entry) in (0..).zip(selected(self.directory, &self.options, &self.chain)) {
             match entry? {
                 Entry::Bucket(record) => bucket = Some(record.name),
-                Entry::Version { record, .. } if record.is_set_aside() => {}
+                Entry::Version { record, .. }
+                    if record.is_set_aside() || !self.selection.admits(record.key.as_bytes()) => {}
                 Entry::Version { record, data } => {
                     visit(position, bucket.as_deref().unwrap_or_default(), &record, data)?
                 }
@@ -113,7 +197,9 @@ impl<'a> BackupState<'a> {
 
     /// Returns the selected keys that the backup has skipped as damaged.
     pub(crate) fn skipped(&self) -> impl Iterator<Item = &Skipped> {
-        self.chain[0].skipped.iter().filter(|skipped| self.options.includes_skipped(skipped))
+        self.chain[0].skipped.iter().filter(|skipped| {
+            self.options.includes_skipped(skipped) && self.selection.admits(&skipped.names()[2])
+        })
     }
 
     /// Whether the backup may lack the state of a key because of a gap or of damage.

@@ -46,6 +46,10 @@ pub struct CreateOptions {
     pub keep: Option<Duration>,
     /// Of the backups that are older than this, keeps only one for each hour. By default all are kept.
     pub thin: Option<Duration>,
+    /// [Pins](Directory::set_pinned) the new backup.
+    pub pin: bool,
+    /// Does not tell the cluster of the backup, because it will not be kept.
+    pub is_temporary: bool,
 }
 
 /// The progress of [`create`].
@@ -75,6 +79,8 @@ pub enum CreateEvent {
     PlainText(u64),
     /// The newest backup, which has this name, is dated in the future. The new one will be full.
     FutureBase(String),
+    /// The disk was full. This many expired backups were removed, and the backup starts over.
+    MadeRoom(u64),
     /// The backup will be full, for this reason.
     Full(String),
     /// The cluster can't list the changes of some keys, so all of them are read and compared with the previous backup.
@@ -121,7 +127,8 @@ pub enum CreateError {
 /// replica is affected, the summary has a [gap](Summary::gaps). Damaged keys are [skipped](Summary::skipped).
 ///
 /// # Errors
-/// [`CreateError`]. After an error or a cancellation, the earlier backups are unchanged.
+/// [`CreateError`]. After an error or a cancellation, the earlier backups are unchanged, except that a full disk removes
+/// the expired ones.
 pub async fn create(
     directory: &Directory,
     cluster: &Cluster<'_>,
@@ -130,10 +137,55 @@ pub async fn create(
 ) -> Result<CreateReport, CreateError> {
     directory.check_keys()?;
 
+    let mut passed_ms = 0;
+    let mut removed_early = 0;
+    let (name, summary) = loop {
+        let error =
+            match Box::pin(add_backup(directory, cluster, options, &mut passed_ms, &mut on_event)).await {
+                Err(CreateError::Directory(error) | CreateError::WriteRow(error)) if error.is_disk_full() => {
+                    error
+                }
+                added => break added?,
+            };
+
+        let [keep_ms, thin_ms] = options.expiry_times(passed_ms);
+        match directory.make_room(keep_ms, thin_ms)? {
+            0 => return Err(CreateError::WriteRow(error)),
+            removed => {
+                removed_early += removed;
+                on_event(CreateEvent::MadeRoom(removed));
+            }
+        }
+    };
+    if options.pin {
+        directory.set_pinned(&name, true)?;
+    }
+
+    let [keep_ms, thin_ms] = options.expiry_times(passed_ms);
+    let removed = directory.remove_before(keep_ms, thin_ms).map(|removed| removed + removed_early);
+    Ok(CreateReport { name, summary: Summary { is_pinned: options.pin, ..summary }, removed })
+}
+
+impl CreateOptions {
+    /// Returns the times before which backups expire and are thinned.
+    fn expiry_times(&self, now_ms: u64) -> [u64; 2] {
+        let age_ms = |age: Option<Duration>| age.and_then(|age| u64::try_from(age.as_millis()).ok());
+        [self.keep, self.thin].map(|age| now_ms.saturating_sub(age_ms(age).unwrap_or(u64::MAX)))
+    }
+}
+
+/// Makes one attempt, and returns the backup's name. Sets `passed_ms` to a time that has certainly passed.
+async fn add_backup(
+    directory: &Directory,
+    cluster: &Cluster<'_>,
+    options: &CreateOptions,
+    passed_ms: &mut u64,
+    mut on_event: impl FnMut(CreateEvent) + Send,
+) -> Result<(String, Summary), CreateError> {
     let started = cluster.now();
     let (name, settings) = begin(directory, cluster).await?;
     let own = own_origin(cluster).await?;
-    let passed_ms = own.as_ref().and_then(|own| own.passed_ms).unwrap_or(u64::MAX).min(settings.now_ms);
+    *passed_ms = own.as_ref().and_then(|own| own.passed_ms).unwrap_or(u64::MAX).min(settings.now_ms);
     let synced_ms = own.map(|own| own.origin.began_ms).filter(|synced_ms| *synced_ms < settings.now_ms);
     let token_bound = token_bound(cluster, &settings).await?;
 
@@ -200,15 +252,12 @@ pub async fn create(
     directory.commit(&name, &manifest)?;
 
     let summary = Summary::of(&manifest);
-    if let Err(error) = report(cluster, &summary, settings.now_ms).await {
+    if !options.is_temporary
+        && let Err(error) = report(cluster, &summary, settings.now_ms).await
+    {
         on_event(CreateEvent::Unreported(error));
     }
-
-    let before_ms = |age: Option<Duration>| {
-        passed_ms.saturating_sub(age.and_then(|age| u64::try_from(age.as_millis()).ok()).unwrap_or(u64::MAX))
-    };
-    let removed = directory.remove_before(before_ms(options.keep), before_ms(options.thin));
-    Ok(CreateReport { name, summary, removed })
+    Ok((name, summary))
 }
 
 /// Returns new cursors, or why the cluster gives none.
@@ -288,7 +337,7 @@ async fn report(cluster: &Cluster<'_>, summary: &Summary, began_ms: u64) -> Resu
 }
 
 /// Asks for the origin of a backup that begins now. Early releases report none.
-async fn own_origin(cluster: &Cluster<'_>) -> Result<Option<OwnOrigin>, ClusterError> {
+pub(crate) async fn own_origin(cluster: &Cluster<'_>) -> Result<Option<OwnOrigin>, ClusterError> {
     match cluster.get::<OwnOrigin>(ORIGIN_PATH).await {
         Err(ClusterError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
         origin => origin.map(Some),

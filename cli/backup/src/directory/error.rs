@@ -152,6 +152,17 @@ pub enum DirectoryError {
 }
 
 impl DirectoryError {
+    /// Whether a write has failed because the directory's disk or quota is full.
+    #[must_use]
+    pub fn is_disk_full(&self) -> bool {
+        let kind = match self {
+            Self::Write { source, .. } | Self::Io(source) => Some(source.kind()),
+            Self::Json(error) => error.io_error_kind(),
+            _ => None,
+        };
+        matches!(kind, Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
+    }
+
     pub(crate) fn temporary(source: io::Error) -> Self {
         Self::Temporary { path: tempfile::env::temp_dir(), source }
     }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `copies/NAME.json` | the manifest of one backup |
 //! | `files/HASH` | rows, settings or [S3 data](s3), compressed with zstd and named by the BLAKE3 hash of the file |
-//! | `files/restored-into-ID` | empty; records a [restore](restores) into the cluster with this id |
+//! | `files/KIND-SUBJECT` | empty; a [mark](marks), such as `pinned-NAME` |
 //! | `lock` | locked exclusively by the one process that adds backups |
 //! | `readers` | locked shared by readers, and exclusively while backups are removed |
 //!
@@ -19,9 +19,10 @@ mod encryption;
 mod error;
 mod foreign;
 mod manifest;
+mod marks;
 mod names;
+mod owner;
 mod reader;
-mod restores;
 mod retention;
 mod s3;
 mod state;
@@ -39,6 +40,7 @@ pub(crate) use manifest::{
     DataFile, FORMAT, FORMAT_CHANGES, FORMAT_CONSISTENT, FORMAT_S3, FORMAT_S3_CURRENT, FORMAT_S3_EXTENDED,
     FORMAT_SKIPPED, FORMAT_TABLES, Manifest, SettingsFile,
 };
+pub(crate) use marks::Mark;
 pub use names::name_at;
 pub(crate) use names::{date_of, name_after};
 pub(crate) use retention::HOUR_MS;
@@ -118,7 +120,11 @@ impl Directory {
         }
         let unwritable = DirectoryError::writing(path);
         for name in [MANIFESTS, FILES] {
-            DirBuilder::new().recursive(true).mode(0o700).create(path.join(name)).map_err(&unwritable)?;
+            let folder = path.join(name);
+            if !folder.is_dir() {
+                DirBuilder::new().recursive(true).mode(0o700).create(&folder).map_err(&unwritable)?;
+                owner::inherit(&File::open(folder).map_err(&unwritable)?, path);
+            }
         }
         let writer_lock = open_lock(&path.join(WRITER_LOCK)).map_err(&unwritable)?;
         writer_lock.try_lock().map_err(|error| match error {
@@ -250,7 +256,12 @@ fn refuse_url(path: &Path) -> Result<(), DirectoryError> {
 
 /// Opens a lock file for reading and writing. NFS needs the one for a shared lock, and the other for an exclusive lock.
 fn open_lock(path: &Path) -> io::Result<File> {
-    File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
+    let is_new = !path.exists();
+    let lock = File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)?;
+    if is_new && !path.is_symlink() {
+        owner::inherit(&lock, &path.with_file_name(MANIFESTS));
+    }
+    Ok(lock)
 }
 
 fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
@@ -261,6 +272,7 @@ fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
         _ => {}
     }
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(&draft)?;
+    path.parent().into_iter().for_each(|folder| owner::inherit(&file, folder));
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(&draft, path)

@@ -3,7 +3,7 @@
 //! Only the process that holds the write lock may call these methods, and only while it has no open draft. If a manifest is
 //! unreadable, the files that it needs are unknown: the methods then remove only drafts, and fail.
 
-use super::{DRAFT, DataFile, Directory, DirectoryError, FILES, MANIFESTS, Manifest};
+use super::{DRAFT, DataFile, Directory, DirectoryError, FILES, MANIFESTS, Manifest, Mark};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -26,37 +26,96 @@ impl Directory {
             .flat_map(|(_, manifest)| manifest.file_names())
             .chain(kept.iter().map(|file| &*file.name))
             .collect();
-        self.remove_files(|name| is_hash(name) && !needed.contains(name))
+        let is_backup = |name: &str| manifests.iter().any(|(other, _)| other == name);
+        let is_stale_mark =
+            |name: &str| Mark::RewoundTo.subject_in(name).is_some_and(|backup| !is_backup(backup));
+        self.remove_files(|name| is_hash(name) && !needed.contains(name) || is_stale_mark(name))
     }
 
     /// Removes the backups that began before `unix_ms`, collects garbage, and returns how many backups it removed. It
     /// removes none while another process reads the directory.
     ///
-    /// These stay regardless of age: the newest backup, every base of a backup that stays, and the last backup of a
+    /// These stay regardless of age: the newest backup, pinned ones, every base of a backup that stays, and the last backup of a
     /// previous cluster until the first backup of its successor has expired too. An operator who has lost a cluster may
     /// notice late that the new one lacks data. If a cluster's last backup has gaps, its last one without gaps stays too.
     /// If an unexpired or last backup has skipped a damaged key, the last one that could read that key stays.
     ///
     /// Of those that began before `thin_ms`, only the first of each hour of a chain counts as unexpired.
     pub(crate) fn remove_before(&self, unix_ms: u64, thin_ms: u64) -> Result<u64, DirectoryError> {
-        self.remove_files(|name| name.starts_with(DRAFT))?;
+        self.remove_sparing(unix_ms, thin_ms, None)
+    }
+
+    /// As [`Directory::remove_before`], when no new backup could be made. The newest may be damaged, so the newest that is
+    /// intact stays too.
+    pub(crate) fn make_room(&self, unix_ms: u64, thin_ms: u64) -> Result<u64, DirectoryError> {
+        let can_expire = unix_ms > 0 || thin_ms > 0;
+        match self.newest_intact(|_| can_expire)? {
+            Some(intact) => self.remove_sparing(unix_ms, thin_ms, Some(intact)),
+            None => self.collect_garbage().map(|()| 0),
+        }
+    }
+
+    /// Returns the newest of some backups that has no gaps, and whose chain has all its files with their hashes.
+    pub(crate) fn newest_intact(
+        &self,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<Option<String>, DirectoryError> {
+        let mut verdicts = BTreeMap::new();
+        let mut has_files = |manifest: &Manifest| {
+            manifest
+                .file_names()
+                .all(|file| *verdicts.entry(file.to_owned()).or_insert_with(|| self.check_hash(file).is_ok()))
+        };
+        let mut is_intact = |name: &str| {
+            self.chain(name).is_ok_and(|chain| chain[0].gaps.is_empty() && chain.iter().all(&mut has_files))
+        };
+        Ok(self.names()?.into_iter().rfind(|name| is_wanted(name) && is_intact(name)))
+    }
+
+    /// Runs `remove` while no other process reads the directory. Returns `None` if one does.
+    pub(crate) fn without_readers<T>(
+        &self,
+        remove: impl FnOnce() -> Result<T, DirectoryError>,
+    ) -> Result<Option<T>, DirectoryError> {
         let has_readers = match &self.bucket {
             Some(bucket) => bucket.has_readers()?,
             None => self.readers_lock.as_ref().is_some_and(|lock| lock.try_lock().is_err()),
         };
         if has_readers {
-            return Ok(0);
+            return Ok(None);
         }
-        let removed = self.remove_expired(unix_ms, thin_ms);
+
+        let removed = remove();
         if let Some(lock) = &self.readers_lock {
             lock.unlock()?;
         }
-        removed
+        removed.map(Some)
     }
 
-    fn remove_expired(&self, unix_ms: u64, thin_ms: u64) -> Result<u64, DirectoryError> {
+    /// Removes a backup's manifest. Its files become garbage.
+    pub(crate) fn remove_backup(&self, name: &str) -> Result<(), DirectoryError> {
+        Ok(self.remove(MANIFESTS, &format!("{name}.json"))?)
+    }
+
+    fn remove_sparing(
+        &self,
+        unix_ms: u64,
+        thin_ms: u64,
+        spared: Option<String>,
+    ) -> Result<u64, DirectoryError> {
+        self.remove_files(|name| name.starts_with(DRAFT))?;
+        Ok(self.without_readers(|| self.remove_expired(unix_ms, thin_ms, spared))?.unwrap_or(0))
+    }
+
+    fn remove_expired(
+        &self,
+        unix_ms: u64,
+        thin_ms: u64,
+        spared: Option<String>,
+    ) -> Result<u64, DirectoryError> {
         let mut removed = 0;
-        let mut needed = BTreeSet::new();
+        let mut needed = self.marked(Mark::Pinned)?;
+        needed.extend(spared);
         let manifests = self.manifests()?;
         let hourly = first_of_each_hour(&manifests);
         let mut awaits_complete = false;
@@ -80,7 +139,7 @@ impl Directory {
             }
 
             if is_expired && !has_last_copy && !is_last_complete && !needed.contains(name) {
-                self.remove(MANIFESTS, &format!("{name}.json"))?;
+                self.remove_backup(name)?;
                 removed += 1;
                 continue;
             }

@@ -3,6 +3,7 @@
 use super::{
     DRAFT, Directory, DirectoryError, FILES,
     cipher::{Decryptor, Encryptor},
+    owner,
 };
 use crate::remote::{Client, ObjectReader};
 use std::{
@@ -98,7 +99,9 @@ impl NewFile {
             None => {
                 let files = directory.path.join(FILES);
                 let file = tempfile::Builder::new().prefix(DRAFT).tempfile_in(&files);
-                Content::Local(file.map_err(DirectoryError::writing(&files))?)
+                let file = file.map_err(DirectoryError::writing(&files))?;
+                owner::inherit(file.as_file(), &files);
+                Content::Local(file)
             }
         };
 

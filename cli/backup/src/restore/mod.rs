@@ -3,6 +3,7 @@
 //!
 //! A restore is idempotent, so an interrupted one can be run again.
 
+mod bucket_names;
 mod consistent;
 mod credentials;
 mod delegations;
@@ -47,8 +48,8 @@ pub struct RestoreOptions {
     /// Restores only the rows and settings of this bucket type. The type `s3` has all S3 buckets, and `dynamodb` all tables.
     pub bucket_type: Option<String>,
     /// Restores only the rows of this bucket, its own properties, and its type if the cluster lacks that. The type is
-    /// `default` unless one is named. Without a type, `s3/NAME` selects an S3 bucket if the backup has it, and
-    /// `dynamodb/NAME` a table.
+    /// `default` unless one is named. Without a type, `s3/NAME` selects an S3 bucket if the backup has it, `dynamodb/NAME`
+    /// a table, and `TYPE/NAME` a bucket of that type.
     pub bucket: Option<Bytes>,
     /// Restores only the rows with this key, and no properties of buckets. The key of a table's item is in DynamoDB's JSON.
     pub key: Option<Bytes>,
@@ -130,6 +131,14 @@ pub enum RestoreError {
         /// The name of the oldest backup.
         oldest: String,
     },
+    /// No backup has the [given name](Moment::Named). Retention may have removed it.
+    #[error("there is no backup {name}")]
+    NoSuchBackup {
+        /// The name.
+        name: String,
+        /// The last backup before it.
+        earlier: Option<String>,
+    },
     /// The directory has backups of several clusters, and [`RestoreOptions::at`] does not choose one.
     #[error("{newest} is a backup of a different cluster than {previous} and earlier ones")]
     AmbiguousCluster {
@@ -199,6 +208,7 @@ pub async fn restore(
     if plan.is_some() {
         return Err(RestoreError::IsPlan);
     }
+    let options = options.resolve_type(directory, &chain, &sets)?;
     let options = &options.resolve_table(tables.iter().map(|table| &*table.name));
     let has_table = options.key.is_none() && tables.iter().any(|table| options.includes_table(table));
     // A corrupt file must not leave the cluster half restored.
@@ -216,6 +226,7 @@ pub async fn restore(
         && !has_selection(directory, options, &chain, &sets)?
     {
         let selection = gaps.iter().fold(selection, |text, gap| format!("{text}; it lacks {gap}"));
+        let selection = selection + &options.namesakes(directory, &chain, &tables);
         return Err(RestoreError::NothingSelected { name, selection });
     }
     let options = &options.resolve_copy(has_s3)?;

@@ -9,6 +9,9 @@ use crate::directory::{Directory, Manifest, date_of};
 /// empty replacement, so the newest backup may be the wrong one.
 pub(crate) fn backup(directory: &Directory, at: Option<&str>) -> Result<String, RestoreError> {
     let mut names = directory.names()?;
+    if let Some(index) = names.iter().position(|name| Some(&**name) == at) {
+        return Ok(names.swap_remove(index));
+    }
     let newest = match at.map(date_of) {
         Some(at) => {
             let old_enough = (0..names.len()).filter(|index| date_of(&names[*index]) <= at);

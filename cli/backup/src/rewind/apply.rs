@@ -3,10 +3,12 @@
 use super::{
     RewindError,
     journal::{BatchRecord, Journal},
+    plan::LiveCluster,
+    saved::{KeyFate, SavedPlan, Step, names_of},
 };
 use crate::{
     Cluster, ClusterError,
-    cluster::{S3_PATH, SETTINGS_PATH, query_value},
+    cluster::{S3_PATH, query_value},
     compare::s3_object,
     directory::{Directory, DirectoryError, Manifest, Packs},
     restore::upload::{ATTEMPTS_MAX, RETRY_DELAY},
@@ -15,27 +17,25 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt as _, stream};
 use hyper::StatusCode;
 use rondel_admin::{
-    api::backup::{Members, Rewound},
+    api::backup::Rewound,
     client::{AdminError, Answer},
 };
-use rondel_server::backup::{Frame, Row, Settings, s3::S3Rewind};
+use rondel_server::backup::{Frame, s3::S3Rewind};
 use std::{
+    cell::Cell,
     collections::{BTreeMap, BTreeSet},
     io::Read as _,
     iter, slice,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 /// The limits of a batch. A plan's journal depends on them.
-const BATCH_STEPS: usize = 1_000;
-const BATCH_BYTES: usize = 2 << 20;
+pub(super) const BATCH_STEPS: usize = 1_000;
+pub(super) const BATCH_BYTES: usize = 2 << 20;
 const S3_REQUESTS_AT_ONCE: usize = 16;
 const CHUNK_BYTES: u64 = 1 << 20;
 /// A register's tombstone lasts this long. A step that has been in doubt for longer may have been applied and then deleted.
 const DOUBT_MS_MAX: u64 = 10 * 60 * 1000;
-
-/// A key's planned state, and its target.
-type Step = [Row; 2];
 
 /// The progress of [`apply_rewind`].
 #[derive(Debug)]
@@ -47,6 +47,8 @@ pub enum ApplyEvent<'a> {
     Conflict([&'a [u8]; 3]),
     /// The cluster has refused to write a key, for this reason.
     Refused([&'a [u8]; 3], &'a str),
+    /// An S3 object that is public in the target stays private.
+    StaysPrivate([&'a [u8]; 3]),
     /// Some keys are sent again after this error.
     Retrying(&'a ClusterError),
 }
@@ -61,10 +63,14 @@ pub struct ApplyReport {
     pub applied: u64,
     /// The keys that clients have written since.
     pub conflicts: u64,
-    /// The keys that the cluster has refused. The next run tries them again.
+    /// The keys that the cluster has refused. The next run tries them again, unless the plan has listed them as refused.
     pub refused: u64,
     /// The keys that the plan lacks because a backup could not read them.
     pub unreadable: u64,
+    /// The S3 objects that are public in the target, and stay private.
+    pub private: u64,
+    /// The keys of `applied` that this run has written.
+    pub applied_now: u64,
 }
 
 /// Applies a plan, which must come from [`Directory::open_or_create`]. With `undo`, it instead reverses what the plan has
@@ -78,18 +84,16 @@ pub async fn apply_rewind(
     undo: bool,
     mut on_event: impl FnMut(ApplyEvent<'_>),
 ) -> Result<ApplyReport, RewindError> {
-    let not_a_plan = || RewindError::NotAPlan(plan.path().to_owned());
-    plan.check_keys()?;
-    let manifest = plan.manifest(plan.names()?.first().ok_or_else(not_a_plan)?)?;
-    let record = plan.settings_file(&manifest)?.plan.ok_or_else(not_a_plan)?;
-    plan.check_files(&manifest)?;
+    let saved = SavedPlan::open(plan)?;
+    let manifest = &saved.manifest;
+    plan.check_files(manifest)?;
     manifest.packs().try_for_each(|pack| plan.check_hash(&pack.name))?;
 
-    let settings: Settings = cluster.get(SETTINGS_PATH).await?;
-    let Members { members, .. } = cluster.members(Duration::ZERO).await?;
-    if manifest.lineage != settings.lineage && manifest.members.is_disjoint(&members) {
+    let live = LiveCluster::ask(cluster).await?;
+    if !live.is_origin_of(manifest) {
         return Err(RewindError::OtherCluster(plan.path().display().to_string()));
     }
+    let settings = live.settings;
 
     let mut forward = Journal::open(plan.path().join("journal"))?;
     let mut backward = Journal::open(plan.path().join("undo-journal"))?;
@@ -101,12 +105,18 @@ pub async fn apply_rewind(
     let is_expired =
         settings.now_ms.saturating_sub(manifest.began_ms) > (settings.remembers_ms / 2).max(DOUBT_MS_MAX);
 
-    let run = Run { plan, manifest: &manifest, cluster, clock: (settings.now_ms, cluster.now()) };
-    let mut report = ApplyReport { target: record.target, ..ApplyReport::default() };
-    report.unreadable = if undo { 0 } else { record.unreadable };
-    for (number, batch) in batches(plan.rows_of(&manifest.files)).enumerate() {
+    // The planner has withheld what must not become public, but that of release 0.1.6 has left it to the nodes.
+    let may_publish = saved.report().present.is_some();
+    let listener = Cell::new(0);
+    let run = Run { plan, manifest, cluster, clock: (settings.now_ms, cluster.now()), listener: &listener };
+    let mut report = ApplyReport { target: saved.report().target.clone(), ..ApplyReport::default() };
+    let mut done = 0;
+    let mut applied_before = 0;
+    for (number, batch) in batches(saved.steps()).enumerate() {
         let batch = batch?;
         let mut record = forward.get(number)?;
+        let earlier = if undo { backward.get(number)? } else { record.clone() };
+        done += batch.len() as u64;
         let mut reasons = BTreeMap::new();
 
         let due = match &record {
@@ -120,7 +130,7 @@ pub async fn apply_rewind(
             if is_expired && !undo {
                 return Err(RewindError::Expired);
             }
-            let times = format!("at_ms={}", manifest.began_ms);
+            let times = format!("at_ms={}&may_publish={may_publish}", manifest.began_ms);
             reasons = run.send(&mut forward, number, &batch, due, &times, &mut on_event).await?;
             record = forward.get(number)?;
         }
@@ -131,7 +141,7 @@ pub async fn apply_rewind(
                 None => record.map(|record| record.applied).unwrap_or_default(),
             };
             let reversed: Vec<Step> = batch.iter().map(|[from, to]| [to.clone(), from.clone()]).collect();
-            let times = format!("at_ms={undo_ms}&undoes_ms={}", manifest.began_ms);
+            let times = format!("at_ms={undo_ms}&undoes_ms={}&may_publish={may_publish}", manifest.began_ms);
             let run = Run {
                 clock: if backward.began_ms.is_none() { (undo_ms, cluster.now()) } else { run.clock },
                 ..run
@@ -140,6 +150,14 @@ pub async fn apply_rewind(
             record = backward.get(number)?;
         }
         report.count(&batch, &record.unwrap_or_default(), &reasons, &mut on_event);
+        applied_before += earlier.map_or(0, |earlier| earlier.applied.len() as u64);
+        on_event(ApplyEvent::Progress(done));
+    }
+    report.applied_now = report.applied - applied_before;
+
+    if !undo {
+        report.unreadable = saved.record.unreadable;
+        saved.visit_kept(|names, fate| report.count_kept(names, &fate, &mut on_event))?;
     }
     Ok(report)
 }
@@ -153,7 +171,7 @@ impl ApplyReport {
         on_event: &mut impl FnMut(ApplyEvent<'_>),
     ) {
         for (index, [row, _]) in batch.iter().enumerate() {
-            let names = row.names().unwrap_or([&row.row, b"", b""]);
+            let names = names_of(row);
             if record.conflicts.contains(&index) {
                 on_event(ApplyEvent::Conflict(names));
             } else if record.refused.contains(&index) {
@@ -164,19 +182,29 @@ impl ApplyReport {
         self.applied += record.applied.len() as u64;
         self.conflicts += record.conflicts.len() as u64;
         self.refused += record.refused.len() as u64;
-        on_event(ApplyEvent::Progress(self.applied + self.conflicts + self.refused));
+    }
+
+    /// Counts a key that the plan leaves as it is.
+    fn count_kept(&mut self, names: [&[u8]; 3], fate: &KeyFate, on_event: &mut impl FnMut(ApplyEvent<'_>)) {
+        let (count, event) = match fate {
+            KeyFate::Conflict => (&mut self.conflicts, ApplyEvent::Conflict(names)),
+            KeyFate::Refused(why) => (&mut self.refused, ApplyEvent::Refused(names, why)),
+            KeyFate::StaysPrivate => (&mut self.private, ApplyEvent::StaysPrivate(names)),
+            _ => return,
+        };
+        *count += 1;
+        on_event(event);
     }
 }
 
 fn batches(
-    mut rows: impl Iterator<Item = Result<Row, DirectoryError>>,
+    mut steps: impl Iterator<Item = Result<Step, DirectoryError>>,
 ) -> impl Iterator<Item = Result<Vec<Step>, DirectoryError>> {
     let mut next_batch = move || {
         let mut batch = Vec::new();
         let mut bytes = 0;
         while batch.len() < BATCH_STEPS && bytes < BATCH_BYTES {
-            let Some(from) = rows.next().transpose()? else { break };
-            let to = rows.next().ok_or(DirectoryError::TooFewRows)??;
+            let Some([from, to]) = steps.next().transpose()? else { break };
             bytes += from.item.len() + to.item.len();
             batch.push([from, to]);
         }
@@ -192,6 +220,8 @@ struct Run<'a> {
     cluster: &'a Cluster<'a>,
     /// The cluster's time at an instant.
     clock: (u64, Instant),
+    /// Selects the admin listener. It moves on after each failure, so that later batches avoid a dead node.
+    listener: &'a Cell<usize>,
 }
 
 /// The outcome of one attempt at a step.
@@ -235,7 +265,8 @@ impl Run<'_> {
         for attempt in 0.. {
             let query = format!("{query}&is_first={}", is_new && attempt == 0);
             let mut failure = None;
-            for (index, outcome) in self.attempt(attempt, batch, &record.in_doubt, &query).await? {
+            for (index, outcome) in self.attempt(self.listener.get(), batch, &record.in_doubt, &query).await?
+            {
                 let outcomes = match outcome {
                     StepOutcome::Applied => &mut record.applied,
                     StepOutcome::Conflict => &mut record.conflicts,
@@ -260,6 +291,7 @@ impl Run<'_> {
                 }
                 Some(error) => {
                     on_event(ApplyEvent::Retrying(&error));
+                    self.listener.update(|listener| listener + 1);
                     self.cluster.sleep(RETRY_DELAY).await;
                 }
             }
@@ -269,17 +301,17 @@ impl Run<'_> {
 
     async fn attempt(
         &self,
-        attempt: usize,
+        listener: usize,
         batch: &[Step],
         due: &BTreeSet<usize>,
         query: &str,
     ) -> Result<Vec<(usize, StepOutcome)>, RewindError> {
         let (of_s3, others): (Vec<usize>, Vec<usize>) =
             due.iter().partition(|index| batch[**index][0].is_s3_key());
-        let mut outcomes = self.post_rows(attempt, batch, others, query).await?;
+        let mut outcomes = self.post_rows(listener, batch, others, query).await?;
 
         let requests =
-            of_s3.into_iter().map(async |index| (index, self.post_s3(attempt, &batch[index], query).await));
+            of_s3.into_iter().map(async |index| (index, self.post_s3(listener, &batch[index], query).await));
         for (index, outcome) in
             stream::iter(requests).buffer_unordered(S3_REQUESTS_AT_ONCE).collect::<Vec<_>>().await
         {
@@ -290,7 +322,7 @@ impl Run<'_> {
 
     async fn post_rows(
         &self,
-        attempt: usize,
+        listener: usize,
         batch: &[Step],
         indexes: Vec<usize>,
         query: &str,
@@ -299,7 +331,7 @@ impl Run<'_> {
         let mut body = BytesMut::new();
         indexes.iter().flat_map(|index| batch[*index].clone()).for_each(|row| Frame::Row(row).put(&mut body));
 
-        let (client, address) = self.cluster.endpoint(attempt)?;
+        let (client, address) = self.cluster.endpoint(listener)?;
         let path = format!("/v1/backup/rewind?{query}");
         let mut rewound: Rewound =
             match parse(client.post_bytes(&address, &path, body.freeze()).await, address, &path) {
@@ -320,7 +352,7 @@ impl Run<'_> {
 
     async fn post_s3(
         &self,
-        attempt: usize,
+        listener: usize,
         [from, to]: &Step,
         query: &str,
     ) -> Result<StepOutcome, RewindError> {
@@ -338,7 +370,7 @@ impl Run<'_> {
             read.map(|count| (count > 0).then(|| Bytes::from(chunk))).transpose()
         });
 
-        let (client, address) = self.cluster.endpoint(attempt)?;
+        let (client, address) = self.cluster.endpoint(listener)?;
         let path = format!("{S3_PATH}/rewind?bucket={}&{query}", query_value(&bucket));
         let answer = client.post_stream(&address, &path, iter::once(Ok(line.into())).chain(chunks)).await;
         Ok(match parse(answer, address, &path) {

@@ -4,24 +4,23 @@
 //! conditionally. A plan is a backup directory of its own, so it outlives the backups and needs none of their locks.
 
 mod apply;
+mod check;
 mod journal;
 mod plan;
+mod saved;
+mod steps;
+mod writer;
 
 pub use apply::{ApplyEvent, ApplyReport, apply_rewind};
-pub use plan::{PlanReport, PlannedChange, RewindRequest, first_backup_after, plan_rewind};
+pub use plan::{
+    PlanOptions, PlannedChange, RewindRequest, check_rewind, first_backup_after, plan_rewind,
+    plan_rewind_with,
+};
+pub(crate) use saved::PlanRecord;
+pub use saved::{KeyFate, PlanReport, SavedPlan};
 
 use crate::{ClusterError, DirectoryError, RestoreError};
-use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
-
-/// What a plan records beside its rows, which come in pairs: a key's present state, and then its target.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct PlanRecord {
-    /// The name of the backup that the keys return to.
-    target: String,
-    /// The number of selected keys that a backup could not read.
-    unreadable: u64,
-}
 
 /// A rewind was not planned, or has stopped. Applying the plan again resumes it.
 #[derive(Debug, thiserror::Error)]
@@ -33,6 +32,9 @@ pub enum RewindError {
     /// Neither a bucket nor a bucket type is selected.
     #[error("a rewind needs a bucket, a table or a bucket type")]
     NoSelection,
+    /// A prefix is given for a table, whose keys are not text.
+    #[error("a prefix can't select the items of a table")]
+    PrefixOfTable,
     /// The target is not older than the backup with the present state.
     #[error("the backup {target} is not older than {present}")]
     EmptyWindow {

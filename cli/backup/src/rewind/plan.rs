@@ -1,28 +1,24 @@
 //! Plans a rewind. It changes nothing in the cluster.
 
-use super::{PlanRecord, RewindError};
-use crate::{
-    Cluster, KeyChange, Moment, Selection, choose,
-    cluster::SETTINGS_PATH,
-    compare::{BackupState, compare, gap_warnings, nothing_selected, s3_object, s3_row},
-    directory::{
-        Directory, DirectoryError, Extent, FORMAT_CHANGES, Manifest, Packs, RowWriter, S3Writer,
-        SettingsFile, date_of, identity, name_at,
-    },
+use super::{
+    RewindError,
+    saved::{PlanRecord, PlanReport, SavedPlan},
+    steps::{KeyCounts, Planner, WindowBackups},
+    writer::PlanWriter,
 };
-use bytes::Bytes;
+use crate::{
+    ChosenBackup, Cluster, Moment, Selection, choose,
+    cluster::SETTINGS_PATH,
+    compare::{BackupState, gap_warnings, nothing_selected},
+    create::own_origin,
+    directory::{Directory, DirectoryError, Manifest, Mark, date_of, name_at},
+};
 use rondel_admin::api::backup::Members;
-use rondel_server::backup::{Row, Settings};
-use rustc_hash::{FxHashMap, FxHashSet};
-use std::{collections::BTreeSet, io::Read as _, time::Duration};
+use rondel_server::backup::Settings;
+use std::{collections::BTreeSet, iter, time::Duration};
 
-/// The rows that are held in memory while they are paired. A larger plan takes several passes over the backups.
-const PAIRED_BYTES_MAX: usize = 256 << 20;
-/// The memory of a row beyond its item.
-const ROW_OVERHEAD_BYTES: usize = 200;
 /// A target that is this much older than the requested time gets a warning.
 const EARLY_TARGET_S: u64 = 60;
-const CHUNK_BYTES: u64 = 1 << 20;
 
 /// What to rewind.
 #[derive(Debug, Clone)]
@@ -38,6 +34,18 @@ pub struct RewindRequest {
     pub until_ms: Option<u64>,
 }
 
+/// The further options of [`plan_rewind_with`].
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct PlanOptions<'a> {
+    /// Further keys to rewind. No key may be in two selections that differ in more than their spelling.
+    pub more_selections: Vec<Selection>,
+    /// Makes the S3 objects public again that were so in the target.
+    pub revive_access: bool,
+    /// The directory that has [`RewindRequest::present`], if it is not that of the target.
+    pub present_directory: Option<&'a Directory>,
+}
+
 /// What a plan does with a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[expect(clippy::exhaustive_enums, reason = "a report must account for every key")]
@@ -48,22 +56,10 @@ pub enum PlannedChange {
     Recreate,
     /// It was created, and is deleted.
     Delete,
-    /// It differs, but was last written outside the window, and stays.
+    /// It differs, but stays: it was last written outside the window, or the cluster would refuse it.
     Keep,
     /// A backup could not read it, so it stays.
     Unreadable,
-}
-
-/// The result of [`plan_rewind`].
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct PlanReport {
-    /// The name of the backup that the keys return to.
-    pub target: String,
-    /// The number of selected keys that need no change.
-    pub unchanged: u64,
-    /// Messages for the operator.
-    pub warnings: Vec<String>,
 }
 
 /// Returns the name of the first backup that has every write up to a moment.
@@ -73,9 +69,37 @@ pub struct PlanReport {
 pub fn first_backup_after(directory: &Directory, until: &Moment) -> Result<Option<String>, DirectoryError> {
     let is_after = |name: &String| match until {
         Moment::Backup(until) => date_of(name) >= date_of(until),
+        Moment::Named(until) => name == until,
         Moment::Time(until_ms) => *date_of(name) > *name_at(*until_ms),
     };
     Ok(directory.names()?.into_iter().find(is_after))
+}
+
+/// Checks what it can of a rewind before the backup of the present state exists, and changes nothing. Returns whether that
+/// backup may go into `directory`, which is so if its newest backup is of this cluster.
+///
+/// # Errors
+/// As [`plan_rewind`].
+pub async fn check_rewind(
+    directory: &Directory,
+    cluster: &Cluster<'_>,
+    selections: &[Selection],
+    to: &Moment,
+) -> Result<bool, RewindError> {
+    let target = choose_target(directory, to)?;
+    let live = LiveCluster::ask(cluster).await?;
+    let is_own = live.has_newest_of(directory)?;
+
+    let saved = directory.manifest(&target.name)?;
+    if !is_own && !live.is_origin_of(&saved) {
+        let restored_from = own_origin(cluster).await?.map(|own| own.restored_from).unwrap_or_default();
+        if !restored_from.contains(&saved.lineage) {
+            return Err(RewindError::OtherCluster(target.name));
+        }
+    }
+
+    open_targets(directory, &target.name, selections)?;
+    Ok(is_own)
 }
 
 /// Saves a plan in the empty directory `plan`, which must come from [`Directory::open_or_create`]. Calls `on_key` with the
@@ -90,197 +114,222 @@ pub async fn plan_rewind(
     plan: &Directory,
     mut on_key: impl FnMut([&[u8]; 3], PlannedChange),
 ) -> Result<PlanReport, RewindError> {
+    let saved = plan_rewind_with(directory, cluster, request, &PlanOptions::default(), plan).await?;
+    saved.visit_keys(|names, fate| fate.to_change().into_iter().for_each(|change| on_key(names, change)))?;
+    Ok(saved.record.report)
+}
+
+/// As [`plan_rewind`], with further options. The result tells what the plan does with each key, and why.
+///
+/// # Errors
+/// As [`plan_rewind`].
+pub async fn plan_rewind_with<'a>(
+    directory: &Directory,
+    cluster: &Cluster<'_>,
+    request: &RewindRequest,
+    options: &PlanOptions<'_>,
+    plan: &'a Directory,
+) -> Result<SavedPlan<'a>, RewindError> {
     if !plan.names()?.is_empty() {
         return Err(RewindError::PlanExists(plan.path().to_owned()));
     }
-    let chosen = choose(directory, Some(&request.to))?;
-    let target = BackupState::open(directory, chosen.name, &request.selection)?;
-    let present = BackupState::open(directory, request.present.clone(), &request.selection)?;
-    check_window(&target, &present)?;
-
-    let settings: Settings = cluster.get(SETTINGS_PATH).await?;
-    let Members { members, away } = cluster.members(Duration::ZERO).await?;
-    if present.chain[0].lineage != settings.lineage && present.chain[0].members.is_disjoint(&members) {
-        return Err(RewindError::OtherCluster(present.name));
+    let chosen = choose_target(directory, &request.to)?;
+    let windows = open_windows(directory, &chosen.name, request, options)?;
+    let [target, present] = [&windows[0].target, &windows[0].present].map(|backup| &backup.chain[0]);
+    if chosen.name >= request.present && target.began_ms >= present.began_ms {
+        return Err(RewindError::EmptyWindow { target: chosen.name, present: request.present.clone() });
     }
 
-    let since_ms = match request.to {
-        Moment::Time(to_ms) => to_ms,
-        Moment::Backup(_) => 0,
+    let live = LiveCluster::ask(cluster).await?;
+    if !live.is_origin_of(present) {
+        return Err(RewindError::OtherCluster(request.present.clone()));
+    }
+
+    let since_ms = if let Moment::Time(to_ms) = request.to { Some(to_ms) } else { None };
+    let mut planner = Planner {
+        cluster,
+        writer: PlanWriter::new(plan)?,
+        window_ms: request.until_ms.map(|until_ms| since_ms.unwrap_or(0)..=until_ms),
+        revives_access: options.revive_access,
+        counts: KeyCounts::default(),
     };
-    let mut keys = FxHashSet::default();
-    let mut bytes = 0;
-    let mut unreadable = 0;
-    let mut untimed = 0;
-    let mut differing = 0;
-    let unchanged = compare(&target, &present, |row, change, row_bytes| {
-        let window = request.until_ms.map(|until_ms| since_ms..=until_ms);
-        let is_outside = window.zip(row.written_ms()).is_some_and(|(window, at_ms)| !window.contains(&at_ms));
-        let planned = match change {
-            KeyChange::Unreadable => PlannedChange::Unreadable,
-            _ if is_outside => PlannedChange::Keep,
-            KeyChange::Added => PlannedChange::Delete,
-            KeyChange::Changed => PlannedChange::Revert,
-            KeyChange::Removed => PlannedChange::Recreate,
-        };
-        if planned < PlannedChange::Keep {
-            keys.insert(identity(row));
-            bytes += row_bytes + ROW_OVERHEAD_BYTES;
-            untimed += u64::from(request.until_ms.is_some() && row.written_ms().is_none());
-        }
-        differing += 1;
-        unreadable += u64::from(planned == PlannedChange::Unreadable);
-        on_key(row.names().unwrap_or([&row.row, b"", b""]), planned);
-    })?;
-
-    if target.options.key.is_some() && unchanged + differing == 0 {
-        return Err(nothing_selected(&target).into());
+    for backups in &windows {
+        planner.add(backups).await?;
+    }
+    let Planner { writer, counts, .. } = planner;
+    if counts.compared == 0 && windows[0].target.selection.names_keys() {
+        return Err(nothing_selected(&windows[0].target).into());
     }
 
-    let mut writer = PlanWriter::new(plan)?;
-    let passes = bytes.div_ceil(PAIRED_BYTES_MAX) as u128;
-    for pass in 0..passes {
-        let is_due = |key: &[u8; 16]| u128::from_le_bytes(*key) % passes == pass && keys.contains(key);
-        writer.put_pairs([&present, &target], is_due)?;
-    }
-    writer.commit(PlanRecord { target: target.name.clone(), unreadable }, settings, members)?;
+    let window_ms =
+        [since_ms.unwrap_or(target.began_ms), request.until_ms.unwrap_or(u64::MAX).min(present.began_ms)];
+    let mut warnings = Vec::from_iter(chosen.warning);
+    warnings.extend(warnings_of_backups(&windows)?);
+    warnings.extend(warnings_of_plan(&windows[0], window_ms, &counts, &live));
 
-    let window_s = present.chain[0].began_ms.saturating_sub(target.chain[0].began_ms).div_ceil(1000);
-    let wider = format!(
-        "keys without a write time: {untimed}. The plan undoes all their changes in the {window_s} s between the two \
-         backups, also those before --to and after --until"
-    );
-    let early_s = since_ms.saturating_sub(target.chain[0].began_ms) / 1000;
-    let early = format!(
-        "the target began {early_s} s before --to: the keys in the plan also lose their changes of that time"
-    );
-    let cautions = [
-        (early_s >= EARLY_TARGET_S, &*early),
-        (untimed > 0, &*wider),
-        (!away.is_empty(), "some nodes are down: writes that only they hold need another rewind"),
-        (present.chain[0].synced_ms.is_some(), "a link lags: writes that arrive later need another rewind"),
-        (!target.chain[0].is_of_same_cluster(&present.chain[0]), "the target is a backup of another cluster"),
-    ];
-    let cautions =
-        cautions.into_iter().filter(|(applies, _)| *applies).map(|(_, caution)| caution.to_owned());
-    let warnings =
-        chosen.warning.into_iter().chain(gap_warnings([&target, &present])).chain(cautions).collect();
-    Ok(PlanReport { target: target.name, unchanged, warnings })
+    // A later plan with a wider window must recognize the contents that this one writes.
+    if live.has_newest_of(directory)? && directory.mark(Mark::RewoundTo, &chosen.name).is_err() {
+        warnings
+            .push("the backup directory can't record this plan: undo it before you widen its window".into());
+    }
+
+    let report = PlanReport {
+        target: chosen.name,
+        present: Some(request.present.clone()),
+        selections: windows.iter().map(|backups| backups.target.describe_selection()).collect(),
+        window_ms: Some(window_ms),
+        unchanged: counts.unchanged,
+        warnings,
+        ..PlanReport::default()
+    };
+    let compared_ms = Some(target.began_ms.max(present.began_ms));
+    let record = PlanRecord { report, unreadable: counts.unreadable, kept: Vec::new(), compared_ms };
+    writer.commit(record, live.settings, live.members.members)?;
+    SavedPlan::open(plan)
 }
 
-fn check_window(target: &BackupState<'_>, present: &BackupState<'_>) -> Result<(), RewindError> {
-    if target.options.selected_type().is_none() {
-        return Err(RewindError::NoSelection);
-    }
-    if target.name >= present.name {
-        return Err(RewindError::EmptyWindow { target: target.name.clone(), present: present.name.clone() });
-    }
-    // A misspelt name or a wrong time must not plan the deletion of everything.
-    if !target.has_selected_bucket()? {
-        return Err(nothing_selected(target).into());
-    }
-    Ok(())
+/// What a cluster says of itself.
+pub(super) struct LiveCluster {
+    pub(super) settings: Settings,
+    members: Members,
 }
 
-struct PlanWriter<'a> {
-    plan: &'a Directory,
-    rows: RowWriter<'a>,
-    s3: S3Writer<'a>,
-    /// The packs of the backups whose hashes are known to be right.
-    checked: BTreeSet<String>,
+impl LiveCluster {
+    pub(super) async fn ask(cluster: &Cluster<'_>) -> Result<Self, RewindError> {
+        let settings = cluster.get(SETTINGS_PATH).await?;
+        Ok(Self { settings, members: cluster.members(Duration::ZERO).await? })
+    }
+
+    /// Whether a backup or plan was made of this cluster.
+    pub(super) fn is_origin_of(&self, saved: &Manifest) -> bool {
+        saved.lineage == self.settings.lineage || !saved.members.is_disjoint(&self.members.members)
+    }
+
+    fn has_newest_of(&self, directory: &Directory) -> Result<bool, DirectoryError> {
+        Ok(directory.readable_manifests()?.next().is_some_and(|(_, newest)| self.is_origin_of(&newest)))
+    }
 }
 
-impl<'a> PlanWriter<'a> {
-    fn new(plan: &'a Directory) -> Result<Self, DirectoryError> {
-        Ok(Self {
-            plan,
-            rows: RowWriter::new(plan),
-            s3: S3Writer::new(plan, 0, false)?,
-            checked: BTreeSet::new(),
-        })
-    }
+/// A rewind deletes keys, so no older backup may stand in for a name.
+fn choose_target(directory: &Directory, to: &Moment) -> Result<ChosenBackup, RewindError> {
+    let to = match to {
+        Moment::Backup(name) => &Moment::Named(name.clone()),
+        other => other,
+    };
+    Ok(choose(directory, Some(to))?)
+}
 
-    /// Writes the present row and the target of each key that `is_due`. An empty item stands for a missing row.
-    fn put_pairs(
-        &mut self,
-        [present, target]: [&BackupState<'_>; 2],
-        is_due: impl Fn(&[u8; 16]) -> bool,
-    ) -> Result<(), DirectoryError> {
-        let mut targets = FxHashMap::default();
-        target.visit(|row| {
-            let key = identity(&row);
-            if is_due(&key) {
-                targets.insert(key, self.own_copy(target, &row)?);
-            }
-            Ok::<_, DirectoryError>(())
-        })?;
-
-        let absent = |row: &Row| Row { item: Bytes::new(), ..row.clone() };
-        present.visit(|row| {
-            let key = identity(&row);
-            if !is_due(&key) {
-                return Ok(());
-            }
-            let from = self.own_copy(present, &row)?;
-            let to = targets.remove(&key).unwrap_or_else(|| absent(&from));
-            [from, to].into_iter().try_for_each(|row| self.rows.put(row))
-        })?;
-
-        // The writer begins a file at each change of kind.
-        let mut rest: Vec<Row> = targets.into_values().collect();
-        rest.sort_unstable_by(|one, other| (one.holds, &one.row).cmp(&(other.holds, &other.row)));
-        rest.into_iter().flat_map(|to| [absent(&to), to]).try_for_each(|row| self.rows.put(row))
-    }
-
-    /// Returns a row that keeps no buffer of its file alive. The data of an S3 object is copied into the plan.
-    fn own_copy(&mut self, backup: &BackupState<'_>, row: &Row) -> Result<Row, DirectoryError> {
-        let Some(((record, data), [_, bucket, _])) = s3_object(row).zip(row.names()) else {
-            return Ok(Row {
-                holds: row.holds,
-                row: Bytes::copy_from_slice(&row.row),
-                item: Bytes::copy_from_slice(&row.item),
-            });
-        };
-
-        let mut packs = Packs::new(backup.directory, &backup.chain);
-        for pack in packs.holding(data)?.filter(|pack| self.checked.insert(pack.name.clone())) {
-            backup.directory.check_hash(&pack.name)?;
+/// Opens the target once for each distinct selection.
+fn open_targets<'a>(
+    directory: &'a Directory,
+    name: &str,
+    selections: &[Selection],
+) -> Result<Vec<BackupState<'a>>, RewindError> {
+    let mut targets = Vec::new();
+    let mut described = BTreeSet::new();
+    for selection in selections {
+        let target = BackupState::open_resolved(directory, name.to_owned(), selection)?;
+        if target.options.selected_type().is_none() {
+            return Err(RewindError::NoSelection);
+        }
+        if target.selection.prefix.is_some() && target.selects_tables() {
+            return Err(RewindError::PrefixOfTable);
+        }
+        // A misspelt name or a wrong time must not plan the deletion of everything.
+        if !target.has_selected_bucket()? {
+            return Err(nothing_selected(&target).into());
         }
 
-        let offset = self.s3.offset();
-        let mut source = packs.open(data)?;
-        let mut chunk = Vec::new();
-        while source.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk)? > 0 {
-            self.s3.put_data(&chunk)?;
-            chunk.clear();
+        if described.insert(target.describe_selection()) {
+            targets.push(target);
         }
-        s3_row(&String::from_utf8_lossy(bucket), &record, Extent { offset, bytes: self.s3.offset() - offset })
+    }
+    Ok(targets)
+}
+
+fn open_windows<'a>(
+    directory: &'a Directory,
+    target: &str,
+    request: &RewindRequest,
+    options: &PlanOptions<'a>,
+) -> Result<Vec<WindowBackups<'a>>, RewindError> {
+    let mut revisited = directory.marked(Mark::RewoundTo).map_err(DirectoryError::Io)?;
+    revisited.retain(|name| **name > *target && *name < request.present && directory.contains(name));
+
+    let selections = Vec::from_iter(iter::once(&request.selection).chain(&options.more_selections).cloned());
+    let mut windows = Vec::new();
+    for target in open_targets(directory, target, &selections)? {
+        let open = |directory, name: &String| BackupState::open(directory, name.clone(), &target.selection);
+        let present = open(options.present_directory.unwrap_or(directory), &request.present)?;
+        let revisited = revisited.iter().rev().filter_map(|name| open(directory, name).ok()).collect();
+        windows.push(WindowBackups { target, present, revisited });
+    }
+    Ok(windows)
+}
+
+fn warnings_of_backups(windows: &[WindowBackups<'_>]) -> Result<Vec<String>, DirectoryError> {
+    let mut warnings = Vec::new();
+    let mut versions = 0;
+    for WindowBackups { target, present, .. } in windows {
+        warnings.extend(gap_warnings([target, present]));
+        versions += present.count_versions_gone_since(target)?;
     }
 
-    fn commit(
-        self,
-        record: PlanRecord,
-        settings: Settings,
-        members: BTreeSet<String>,
-    ) -> Result<(), DirectoryError> {
-        // A plan has no use for users and their password hashes.
-        let settings = Settings { sets: Vec::new(), ..settings };
-        let manifest = Manifest {
-            format: FORMAT_CHANGES,
-            cluster: settings.cluster.clone(),
-            lineage: settings.lineage.clone(),
-            began_ms: settings.now_ms,
-            synced_ms: None,
-            after: None,
-            members,
-            away: None,
-            settings: self.plan.put_settings(&SettingsFile { plan: Some(record), ..settings.into() })?,
-            files: self.rows.finish()?,
-            gaps: Vec::new(),
-            highest_token: None,
-            s3: Some(self.s3.finish()?),
-            skipped: BTreeSet::new(),
-        };
-        self.plan.commit(&name_at(manifest.began_ms), &manifest)
+    if versions > 0 {
+        warnings.push(format!(
+            "S3 versions that were deleted for good: {versions}. A rewind returns only each key's current object, and \
+             `rondel backup restore` brings back the versions"
+        ));
     }
+    Ok(warnings)
+}
+
+fn warnings_of_plan(
+    backups: &WindowBackups<'_>,
+    [since_ms, until_ms]: [u64; 2],
+    counts: &KeyCounts,
+    live: &LiveCluster,
+) -> Vec<String> {
+    let [target, present] = [&backups.target, &backups.present].map(|backup| &backup.chain[0]);
+    let mut warnings = Vec::new();
+
+    let early_s = since_ms.saturating_sub(target.began_ms) / 1000;
+    if early_s >= EARLY_TARGET_S {
+        warnings.push(format!(
+            "the target began {early_s} s before --to: the keys in the plan also lose their changes of that time"
+        ));
+    }
+    if counts.untimed > 0 {
+        let window_s = present.began_ms.saturating_sub(target.began_ms).div_ceil(1000);
+        warnings.push(format!(
+            "keys without a write time: {}. The plan undoes all their changes in the {window_s} s between the two \
+             backups, also those before --to and after --until",
+            counts.untimed
+        ));
+    }
+    if counts.unchecked > 0 {
+        let KeyCounts { unchecked, why_unchecked, .. } = counts;
+        warnings.push(format!(
+            "keys that the cluster could not check, and may keep: {unchecked}; {why_unchecked}"
+        ));
+    }
+
+    let unknown = (backups.target.selection.keys.len() as u64).saturating_sub(counts.compared);
+    if unknown > 0 {
+        warnings.push(format!("listed keys that neither backup has: {unknown}"));
+    }
+    if !live.members.away.is_empty() {
+        warnings.push("some nodes are down: writes that only they hold need another rewind".into());
+    }
+
+    let lag_s = present.synced_ms.map_or(0, |synced_ms| until_ms.saturating_sub(synced_ms) / 1000);
+    if counts.has_linked_keys && lag_s > 0 {
+        warnings.push(format!(
+            "a link has not delivered the window's last {lag_s} s: writes that arrive later need another rewind"
+        ));
+    }
+    if !target.is_of_same_cluster(present) {
+        warnings.push("the target is a backup of another cluster".into());
+    }
+    warnings
 }

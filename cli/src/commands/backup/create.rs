@@ -49,6 +49,17 @@ impl CreateReport {
         Ok(())
     }
 
+    /// Fails if old backups should be removed and can't be, since the disk would fill unnoticed.
+    fn check_retention(&self, options: &CreateOptions) -> anyhow::Result<()> {
+        match self.not_removed.as_ref().filter(|_| options.keep.or(options.thin).is_some()) {
+            None => Ok(()),
+            Some(why) => Err(failure(
+                format!("the backup {} is complete, but retention has failed: {why}", self.copy.name),
+                "check the owner and mode of that file, or remove a corrupt backup with `rondel backup remove`",
+            )),
+        }
+    }
+
     /// Fails if the backup has skipped a damaged object, or lacks part of a bucket that has data.
     fn check_complete(&self) -> anyhow::Result<()> {
         if !self.copy.skipped.is_empty() {
@@ -90,6 +101,7 @@ impl Report for CreateReport {
 pub(super) async fn run(options: &Create, output: Output) -> anyhow::Result<()> {
     let mut wanted = CreateOptions::default();
     wanted.full = options.full;
+    wanted.pin = options.pin;
     wanted.keep = options.keep.map(Duration::from_secs);
     wanted.thin = options.thin.map(Duration::from_secs);
 
@@ -102,7 +114,8 @@ pub(super) async fn run(options: &Create, output: Output) -> anyhow::Result<()> 
             created = take(&directory, &options.hosts, &wanted, output) => created?,
         };
         created.print(output)?;
-        return created.check_complete();
+        created.check_complete()?;
+        return created.check_retention(&wanted);
     };
 
     // A wrong key file is a mistake in the command, which no later attempt overcomes.
@@ -120,7 +133,8 @@ pub(super) async fn run(options: &Create, output: Output) -> anyhow::Result<()> 
             match created.await {
                 Ok(created) => {
                     created.print(output)?;
-                    created.check_complete().unwrap_or_else(|error| output.error(&error));
+                    let checks = [created.check_complete(), created.check_retention(&wanted)];
+                    checks.into_iter().filter_map(Result::err).for_each(|error| output.error(&error));
                 }
                 Err(error) => output.error(&error.context("no backup was created")),
             }
@@ -164,6 +178,12 @@ pub(super) async fn take(
         CreateEvent::FutureBase(name) => {
             output.warn(format!(
                 "creating a full backup, as {name} is dated in the future; check that the nodes' clocks are right now"
+            ));
+        }
+        CreateEvent::MadeRoom(removed) => {
+            output.warn(format!(
+                "the disk was full: removed {}, and starting over",
+                counted(removed, "old backup")
             ));
         }
         CreateEvent::Full(why) => reasons.push(format!("it is full, because {why}")),

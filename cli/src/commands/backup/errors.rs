@@ -7,7 +7,10 @@ use crate::{
     output::message,
 };
 use rondel_admin::client::Answer;
-use rondel_backup::{ClusterError, CreateError, DirectoryError, RestoreError, RewindError};
+use rondel_backup::{ClusterError, CreateError, DirectoryError, RemoveError, RestoreError, RewindError};
+
+const FULL_DISK_ADVICE: &str =
+    "make room with `rondel backup remove` or a shorter --keep, or name another directory";
 
 /// Carries a failure to find the nodes through the library, so that it keeps its advice and exit code.
 #[derive(Debug, thiserror::Error)]
@@ -24,6 +27,9 @@ pub(super) fn directory_failure(error: DirectoryError) -> anyhow::Error {
 pub(super) fn create_failure(error: CreateError) -> anyhow::Error {
     match error {
         CreateError::Directory(error) => directory_failure(error),
+        CreateError::WriteRow(ref cause) if cause.is_disk_full() => {
+            with_advice(error.into(), FULL_DISK_ADVICE.into())
+        }
         CreateError::Cluster(error) => cluster_failure(error, "see `rondel status`, and try again"),
         _ => error.into(),
     }
@@ -37,6 +43,16 @@ pub(super) fn restore_failure(error: RestoreError) -> anyhow::Error {
         }
         RestoreError::NoBackup | RestoreError::NoBackupThatOld { .. } => {
             failure(error, "see `rondel backup list`")
+        }
+        RestoreError::NoSuchBackup { ref earlier, .. } => {
+            let earlier = earlier
+                .as_ref()
+                .map(|name| format!("; the last one before it is {name}"))
+                .unwrap_or_default();
+            let advice = format!(
+                "retention may have removed it, unless it was pinned: see `rondel backup list`{earlier}"
+            );
+            failure_of(Kind::NotFound, &error, advice)
         }
         RestoreError::AmbiguousCluster { ref newest, ref previous } => failure(
             &error,
@@ -73,8 +89,10 @@ pub(super) fn rewind_failure(error: RewindError) -> anyhow::Error {
         RewindError::PlanExists(_) => "give --plan a new directory",
         RewindError::NotAPlan(_) => "name the directory that `rondel backup rewind` was given as --plan",
         RewindError::OtherCluster(_) => {
-            "name the right cluster with --admin, or make a new plan without --until"
+            "name the right cluster with --admin. If this one has replaced that cluster, add a backup of it with \
+             `rondel backup create`, and make a new plan without --until"
         }
+        RewindError::PrefixOfTable => "list the items with --keys-from, in a plan of their own",
         RewindError::Expired | RewindError::Undone => "make a new plan with `rondel backup rewind`",
         RewindError::Unsupported(_) => "upgrade all nodes of the cluster, and run the command again",
         _ => return error.into(),
@@ -82,8 +100,20 @@ pub(super) fn rewind_failure(error: RewindError) -> anyhow::Error {
     failure(error, advice)
 }
 
+pub(super) fn remove_failure(error: RemoveError) -> anyhow::Error {
+    let advice = match error {
+        RemoveError::Directory(error) => return directory_failure(error),
+        RemoveError::Pinned(_) => "run `rondel backup unpin` first",
+        RemoveError::Needed { .. } => "add --dependents to remove the later backups too",
+        RemoveError::LastBackup(_) => "first make another with `rondel backup create --full`",
+        _ => "wait until the other `rondel backup` has finished",
+    };
+    failure(error, advice)
+}
+
 fn directory_advice(error: &DirectoryError) -> Option<&'static str> {
     Some(match error {
+        _ if error.is_disk_full() => FULL_DISK_ADVICE,
         DirectoryError::NotFound(_) => "name the directory that `rondel backup create` was given",
         DirectoryError::NotEmpty(_) => "choose a directory that is empty or does not exist",
         DirectoryError::Locked(_) => {

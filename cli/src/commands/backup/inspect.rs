@@ -3,16 +3,14 @@
 use super::{
     errors::restore_failure,
     location::{self, KeyFile},
+    moment::MomentFlag,
     selection::{KeyList, SelectionFlags},
 };
-use crate::{
-    commands::times::backup_moment,
-    output::{Output, Report},
-};
+use crate::output::{Output, Report};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use clap::Args;
 use indicatif::HumanCount;
-use rondel_backup::{KeyChange, Moment, RowContent};
+use rondel_backup::{KeyChange, RowContent};
 use rondel_kv::Content;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -29,11 +27,11 @@ pub(crate) struct Diff {
     #[command(flatten)]
     key_file: KeyFile,
     /// The earlier backup: its name, a time (ISO 8601, UTC unless it has an offset), or an age such as 10m
-    #[arg(long, value_name = "TIME", value_parser = backup_moment)]
-    from: Moment,
+    #[arg(long, value_name = "TIME", value_parser = MomentFlag::parse)]
+    from: MomentFlag,
     /// The later backup [default: the newest]
-    #[arg(long, value_name = "TIME", value_parser = backup_moment)]
-    to: Option<Moment>,
+    #[arg(long, value_name = "TIME", value_parser = MomentFlag::parse)]
+    to: Option<MomentFlag>,
     #[command(flatten)]
     selection: SelectionFlags,
     /// List all keys that differ
@@ -50,8 +48,8 @@ pub(crate) struct Get {
     #[command(flatten)]
     key_file: KeyFile,
     /// The backup: its name, a time (ISO 8601, UTC unless it has an offset), or an age such as 10m [default: the newest]
-    #[arg(long, value_name = "TIME", value_parser = backup_moment)]
-    at: Option<Moment>,
+    #[arg(long, value_name = "TIME", value_parser = MomentFlag::parse)]
+    at: Option<MomentFlag>,
     #[command(flatten)]
     selection: SelectionFlags,
 }
@@ -94,7 +92,8 @@ pub(super) fn diff(flags: &Diff, output: Output) -> anyhow::Result<()> {
         keys.add(change, names, None);
     };
 
-    let backups = (&flags.from, flags.to.as_ref());
+    let backups =
+        (flags.from.explain("--from", output), flags.to.as_ref().map(|to| to.explain("--to", output)));
     let report =
         rondel_backup::diff(&directory, &flags.selection.read()?, backups, list).map_err(restore_failure)?;
     let rondel_backup::DiffReport { from, to, unchanged, warnings, .. } = report;
@@ -125,12 +124,20 @@ pub(super) fn get(flags: &Get, output: Output) -> anyhow::Result<()> {
     let directory = location::open(&flags.folder, &flags.key_file, output)?;
     let mut s3_data: Box<dyn Write> =
         if output.is_json() { Box::new(io::sink()) } else { Box::new(io::stdout()) };
-    let found = rondel_backup::get(&directory, &flags.selection.read()?, flags.at.as_ref(), &mut s3_data);
+    let at = flags.at.as_ref().map(|at| at.explain("--at", output));
+    let found = rondel_backup::get(&directory, &flags.selection.read()?, at, &mut s3_data);
     let found = found.map_err(restore_failure)?;
     s3_data.flush()?;
 
     found.warnings.iter().for_each(|warning| output.warn(warning));
-    let values = found.contents.iter().flat_map(to_json).collect();
+    if flags.at.as_ref().and_then(MomentFlag::unix_ms).is_some() {
+        output.note(format!("the backup {}", found.backup));
+    }
+
+    let values: Vec<_> = found.contents.iter().flat_map(to_json).collect();
+    if values.len() > 1 && !output.is_json() {
+        output.warn(format!("the key has {} values, so each is a line of JSON", values.len()));
+    }
     Ok(output.report(&GetOutput { backup: found.backup, values, contents: found.contents })?)
 }
 

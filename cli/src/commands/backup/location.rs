@@ -13,6 +13,8 @@ use std::{
 
 /// How long a backup waits for another one in the same directory.
 const WAIT_MAX: Duration = Duration::from_secs(60);
+/// The same in a bucket, where the lease of a killed process lasts two minutes.
+const LEASE_WAIT_MAX: Duration = Duration::from_secs(130);
 /// How often it tries a local lock. A schedule pauses for longer than this between its backups.
 pub(super) const LOCK_POLL: Duration = Duration::from_millis(100);
 /// How often it tries a lease in a bucket.
@@ -56,7 +58,8 @@ pub(super) async fn wait_for_writer(
             None => (Directory::open_or_create(folder), LOCK_POLL),
         };
         match opened {
-            Err(DirectoryError::Locked(_) | DirectoryError::Leased(_)) if rt::now() < began + WAIT_MAX => {}
+            Err(DirectoryError::Locked(_)) if rt::now() < began + WAIT_MAX => {}
+            Err(DirectoryError::Leased(_)) if rt::now() < began + LEASE_WAIT_MAX => {}
             opened => return Ok(opened.map_err(directory_failure)?.with_keys(keys)),
         }
 

@@ -1,11 +1,15 @@
 //! `rondel backup`: online backup and restore of a cluster, using a backup directory.
 
+mod apply;
 mod create;
 mod errors;
 mod inspect;
 mod key;
 mod location;
+mod moment;
+mod plan;
 mod restore;
+mod retain;
 mod rewind;
 mod selection;
 mod table_import;
@@ -14,7 +18,7 @@ pub(crate) use table_import::TableImport;
 
 use crate::{
     admin_client,
-    commands::times::{backup_moment, retention, seconds},
+    commands::times::{retention, seconds},
     failure::{Kind, failure, failure_of},
     output::{Output, Report, Table, counted, message},
     rt,
@@ -24,7 +28,8 @@ use clap::{Args, Subcommand};
 use errors::{DiscoveryError, directory_failure};
 use indicatif::{HumanBytes, HumanCount};
 use location::KeyFile;
-use rondel_backup::{Cluster, Directory, DirectoryError, Endpoints, Gap, Moment, Skipped, Summary};
+use moment::MomentFlag;
+use rondel_backup::{Cluster, Directory, DirectoryError, Endpoints, Gap, SavedPlan, Skipped, Summary};
 use selection::SelectionFlags;
 use serde::Serialize;
 use std::{
@@ -53,7 +58,13 @@ pub(crate) enum Command {
     /// Plan to return a bucket, type or table to a backup, or to undo its changes in a window
     Rewind(rewind::Rewind),
     /// Apply the plan of a rewind, resume it, or undo it
-    Apply(rewind::Apply),
+    Apply(apply::Apply),
+    /// Keep backups from being thinned out or expiring
+    Pin(retain::NamedBackups),
+    /// Let pinned backups expire again
+    Unpin(retain::NamedBackups),
+    /// Remove backups from a directory
+    Remove(retain::Remove),
     /// Generate the keys that encrypt backups
     #[command(subcommand)]
     Key(key::Command),
@@ -87,6 +98,9 @@ pub(crate) struct Create {
     /// Create a full backup instead of an incremental one
     #[arg(long)]
     full: bool,
+    /// Keep this backup from being thinned out or expiring, until `rondel backup unpin`
+    #[arg(long, conflicts_with = "every")]
+    pin: bool,
     #[command(flatten)]
     hosts: AdminHosts,
 }
@@ -100,8 +114,8 @@ pub(crate) struct Restore {
     keys: KeyFile,
     /// The backup to restore: its name, an age such as 10m, or a time (ISO 8601, UTC unless it has an offset) by which it
     /// had ended [default: the newest]
-    #[arg(long, value_name = "TIME", value_parser = backup_moment)]
-    at: Option<Moment>,
+    #[arg(long, value_name = "TIME", value_parser = MomentFlag::parse)]
+    at: Option<MomentFlag>,
     #[command(flatten)]
     selection: SelectionFlags,
     /// Restore the bucket or table as a copy under this name, and leave the original alone
@@ -141,9 +155,18 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
         Command::Diff(flags) => inspect::diff(&flags, output),
         Command::Get(flags) => inspect::get(&flags, output),
         Command::Rewind(flags) => rt::single_threaded()?.block_on(rewind::plan(&flags, output)),
-        Command::Apply(flags) => rt::single_threaded()?.block_on(rewind::apply(&flags, output)),
+        Command::Apply(flags) => rt::single_threaded()?.block_on(apply::run(&flags, output)),
+        Command::Pin(flags) => rt::single_threaded()?.block_on(retain::set_pinned(&flags, true, output)),
+        Command::Unpin(flags) => rt::single_threaded()?.block_on(retain::set_pinned(&flags, false, output)),
+        Command::Remove(flags) => rt::single_threaded()?.block_on(retain::remove(&flags, output)),
         Command::List(Of { folder, keys }) => {
-            Ok(output.report(&list(&location::open(&folder, &keys, output)?).map_err(directory_failure)?)?)
+            let directory = location::open(&folder, &keys, output)?;
+            match SavedPlan::open(&directory) {
+                Ok(saved) if !output.is_json() => {
+                    Ok(output.report(&plan::PlanOutput::read(&saved, &folder, false)?)?)
+                }
+                _ => Ok(output.report(&list(&directory).map_err(directory_failure)?)?),
+            }
         }
         Command::Verify(Of { folder, keys }) => verify(&folder, &keys, output),
         Command::Key(command) => rt::single_threaded()?.block_on(async { key::run(command, output) }),
@@ -181,14 +204,19 @@ struct BackupEntry {
     /// The damaged keys that it could not read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     skipped: Vec<Skipped>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pinned: bool,
     /// The error if the manifest is unreadable. The other fields are then meaningless.
     #[serde(skip_serializing_if = "Option::is_none")]
     damaged: Option<String>,
 }
 
 impl BackupEntry {
-    fn new(name: String, Summary { cluster, base, rows, bytes, gaps, skipped, .. }: Summary) -> Self {
-        Self { name, cluster, after: base, rows, bytes, gaps, skipped, damaged: None }
+    fn new(
+        name: String,
+        Summary { cluster, base, rows, bytes, gaps, skipped, is_pinned, .. }: Summary,
+    ) -> Self {
+        Self { name, cluster, after: base, rows, bytes, gaps, skipped, pinned: is_pinned, damaged: None }
     }
 
     fn damaged(name: String, error: DirectoryError) -> Self {
@@ -201,15 +229,17 @@ impl BackupEntry {
             bytes: 0,
             gaps: Vec::new(),
             skipped: Vec::new(),
+            pinned: false,
             damaged,
         }
     }
 }
 
-/// The clause that names what a backup lacks; empty if it is complete.
-fn except(BackupEntry { gaps, skipped, .. }: &BackupEntry) -> String {
+/// The clauses that name what a backup lacks, and whether it is pinned.
+fn except(BackupEntry { gaps, skipped, pinned, .. }: &BackupEntry) -> String {
     let damaged = (!skipped.is_empty()).then(|| counted(skipped.len() as u64, "damaged object"));
-    gaps.iter().map(Gap::to_string).chain(damaged).map(|part| format!(", except {part}")).collect()
+    let lacking = gaps.iter().map(Gap::to_string).chain(damaged).map(|part| format!(", except {part}"));
+    lacking.chain(pinned.then(|| ", pinned".to_owned())).collect()
 }
 
 fn list(directory: &Directory) -> Result<Copies, DirectoryError> {
@@ -296,15 +326,6 @@ fn verify(folder: &Path, keys: &KeyFile, output: Output) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// `--at` is compared with the names of backups as text.
-    #[test]
-    fn a_time_on_the_command_line_is_formatted_like_the_name_of_a_backup() {
-        assert_eq!(
-            crate::commands::times::moment("2026-12-01 10:00").unwrap(),
-            rondel_backup::name_at(1_796_119_200_999)
-        );
-    }
 
     #[test]
     fn verify_fails_in_a_folder_where_no_backup_was_completed() {

@@ -8,7 +8,9 @@ use crate::{
 };
 use indicatif::HumanCount;
 use rondel_admin::api::backup::Tally;
-use rondel_backup::{Gap, Moment, RestoreEvent, RestoreOptions, RestoreReport, Selection, Skipped};
+use rondel_backup::{
+    Directory, Gap, Moment, RestoreEvent, RestoreOptions, RestoreReport, Selection, Skipped,
+};
 use serde::Serialize;
 use std::io::{self, Write};
 
@@ -97,7 +99,7 @@ impl Report for RestoreOutput {
 /// backup has skipped a selected key or lacks part of a selected bucket that had data.
 pub(super) async fn run(flags: &Restore, output: Output) -> anyhow::Result<()> {
     let directory = location::open(&flags.folder, &flags.keys, output)?;
-    let options = flags.options()?;
+    let options = flags.options(&directory, output)?;
     let mut progress = None;
     let show = |event| match event {
         RestoreEvent::UploadStarted => progress = Some(Progress::new("rows", None, output.is_json())),
@@ -124,6 +126,9 @@ pub(super) async fn run(flags: &Restore, output: Output) -> anyhow::Result<()> {
         refused_buckets,
         ..
     } = report.map_err(restore_failure)?;
+    if flags.into.is_some() && tally.stayed > 0 {
+        output.warn("the copy's bucket had keys already, and now mixes them with the backup's; name a new one with --into");
+    }
     let gap = gaps.iter().find(|gap| gap.has_rows).cloned();
     let damaged = skipped.len() as u64;
     output.report_outcome(&RestoreOutput {
@@ -169,12 +174,14 @@ pub(super) async fn run(flags: &Restore, output: Output) -> anyhow::Result<()> {
 }
 
 impl Restore {
-    fn options(&self) -> anyhow::Result<RestoreOptions> {
+    fn options(&self, directory: &Directory, output: Output) -> anyhow::Result<RestoreOptions> {
         let mut options = RestoreOptions::default();
-        match &self.at {
-            Some(Moment::Backup(name)) => options.at = Some(name.clone()),
+        match self.at.as_ref().map(|at| at.explain("--at", output)) {
+            None => {}
             Some(Moment::Time(at_ms)) => options.ended_by_ms = Some(*at_ms),
-            _ => {}
+            named => {
+                options.at = Some(rondel_backup::choose(directory, named).map_err(restore_failure)?.name)
+            }
         }
         let Selection { bucket_type, bucket, key, .. } = self.selection.read()?;
         options.bucket_type = bucket_type;
