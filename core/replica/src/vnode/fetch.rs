@@ -176,7 +176,7 @@ pub(crate) fn answer_at_once(
         content = content.where_rows_are_lacking();
     }
     let row = FetchedRow { stored: stored.as_ref(), content: &content, in_gap };
-    Some(context.with_lack(wanted, at, answer(service, at, &row, wanted)))
+    Some(answer(service, at, &row, wanted, context.lack(wanted, at).as_ref()))
 }
 
 /// Returns a row and whether it came from memory, or else its size if that exceeds `bytes_max`. `None` if the lookup would
@@ -198,15 +198,16 @@ pub(crate) fn look_up(
 }
 
 /// Encodes a response: [`ABSENT`], [`ITEM`] and the item, [`OUTLINE`] and its outline, or [`DIGEST`] and the digest, or their variants for a lost
-/// range.
+/// range. A staleness report precedes it.
 pub(crate) fn answer(
     service: &ErasedService,
     at: &RowKey,
     row: &FetchedRow<'_>,
     wanted: FetchOptions,
+    lack: Option<&StalenessReport>,
 ) -> Outcome {
     let in_gap = row.in_gap || row.content.is_partial();
-    match row.content {
+    let answer = match row.content {
         Content::Absent => Ok(Bytes::from_static(if in_gap { &[ABSENT_IN_GAP] } else { &[ABSENT] })),
         Content::Row(Row { body: Body::Item(item), .. }) if wanted.digest => {
             let digest = row.stored_digest(service).map_or_else(|| (service.digest)(&at.key, item), Ok);
@@ -223,14 +224,21 @@ pub(crate) fn answer(
             Ok([&[if in_gap { OUTLINE_IN_GAP } else { OUTLINE }], &outline[..]].concat().into())
         }
         Content::Row(Row { body: Body::Item(item), .. }) => {
-            let mut out = BytesMut::with_capacity(1 + item.len());
+            // Prepending the report afterwards would take a third copy of a large value.
+            let report = lack.map(|lack| with_lack(lack, &[])).unwrap_or_default();
+            let mut out = BytesMut::with_capacity(report.len() + 1 + item.len());
+            out.put_slice(&report);
             out.put_u8(if in_gap { ITEM_IN_GAP } else { ITEM });
             out.put_slice(item);
-            Ok(out.freeze())
+            return Ok(out.freeze());
         }
         Content::Row(Row { body: Body::Hole, .. }) | Content::Unreadable | Content::Newer => {
             Err(Failure::new(FailureCode::Corrupt))
         }
+    };
+    match lack {
+        Some(lack) => answer.map(|answer| with_lack(lack, &answer)),
+        None => answer,
     }
 }
 

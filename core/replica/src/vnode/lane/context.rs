@@ -2,15 +2,15 @@
 
 use crate::{
     env::Env,
-    reply::Outcome,
     ring::{Arcs, Bits, Partition},
     store::{RowKey, Store},
     topology::Topology,
     vnode::{
+        StalenessReport,
         acceptors::Acceptors,
         ctx::DotSource,
         deferred::DeferredWork,
-        fetch::{self, FetchOptions},
+        fetch::FetchOptions,
         garbage::{expiry::ExpiryTallies, histories::Histories},
         handle::Storage,
         ledger::HintLedger,
@@ -112,15 +112,11 @@ impl LaneContext {
         self.store(service.storage).lacks(at.position)
     }
 
-    /// Attaches an owner's staleness report to its response to a fetch.
-    pub(crate) fn with_lack(&self, wanted: FetchOptions, at: &RowKey, answer: Outcome) -> Outcome {
+    /// Returns the staleness report that an owner attaches to its response to a fetch.
+    pub(crate) fn lack(&self, wanted: FetchOptions, at: &RowKey) -> Option<StalenessReport> {
         // Without the report, owners that were down could form a quorum that misses an acknowledged write.
         let is_told = wanted.heedful && wanted.as_owner;
-        let lack = is_told.then(|| self.missed.lacks(Arcs::at(at.position), self.env.now())).flatten();
-        match lack {
-            Some(lack) => answer.map(|answer| fetch::with_lack(&lack, &answer)),
-            None => answer,
-        }
+        is_told.then(|| self.missed.lacks(Arcs::at(at.position), self.env.now())).flatten()
     }
 
     pub(crate) fn store(&self, storage: Storage) -> &Arc<dyn Store> {

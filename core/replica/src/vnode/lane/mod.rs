@@ -453,8 +453,7 @@ impl Lane {
     /// A replica's answer to a read. An unreadable row is not reported as absent, which would count towards a quorum.
     fn fetch(&self, family: &KeyRows, target: &Target<'_>, wanted: FetchOptions) -> Outcome {
         let row = FetchedRow { stored: family.stored.as_ref(), content: &family.held, in_gap: family.in_gap };
-        let answer = fetch::answer(target.service, target.at, &row, wanted);
-        self.context.with_lack(wanted, target.at, answer)
+        fetch::answer(target.service, target.at, &row, wanted, self.context.lack(wanted, target.at).as_ref())
     }
 
     /// Repeats the ownership check, since slots may have moved while the job was queued.
