@@ -99,7 +99,6 @@ impl Chains {
 
         let mut types: Vec<&str> = changed.keys().filter_map(|key| key.split('/').next()).collect();
         types.dedup();
-        types.retain(|kind| *kind != "s3");
         let mut plans = Vec::new();
         for kind in types {
             let mut selection = Selection::default();
@@ -163,7 +162,7 @@ impl Chains {
         let mut refused = Vec::new();
         let mut conflicts = Vec::new();
         let note = |event: ApplyEvent<'_>| match event {
-            ApplyEvent::Refused(names, _) => refused.push(name_of(names)),
+            ApplyEvent::Refused(names, _) | ApplyEvent::StaysPrivate(names) => refused.push(name_of(names)),
             ApplyEvent::Conflict(names) => conflicts.push(name_of(names)),
             _ => {}
         };

@@ -320,11 +320,6 @@ impl Client<'_> {
         let call =
             if may_repeat { self.call(&what, update).await? } else { self.write_once(&what, update).await? };
 
-        if version.is_none() {
-            let delete = Disturbance::Delete(self.workload.profile().name, key);
-            self.site.run.note_disturbance(delete, began..=self.now());
-        }
-
         let response = call.overall_response();
         match response {
             Err(Failure::Conflict) if is_conditional => self.check_refused_condition(&what, key, index)?,

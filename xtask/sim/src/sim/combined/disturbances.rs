@@ -1,6 +1,5 @@
 //! When a run had which kind of fault, so that a checker excuses an anomaly only while its cause was present.
 
-use super::ledger::Key;
 use std::{ops::RangeInclusive, time::Duration};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -12,12 +11,6 @@ pub(super) enum Disturbance {
     WrongClock,
     /// A rewind, an undo or a restore writes to this bucket.
     Rewind(&'static str),
-    /// Writes of clients to this key in this bucket may overlap those of a rewind, an undo or a restore.
-    RacedRewind(&'static str, Key),
-    /// A client deletes this key in this bucket.
-    Delete(&'static str, Key),
-    /// An undo begins, and a client has deleted this key in this bucket since the rewind.
-    UndoAfterDelete(&'static str, Key),
 }
 
 /// The periods of all disturbances, in the simulator's elapsed time.

@@ -3,7 +3,7 @@
 //! A test compares it with the admin routes and the properties, so that a new one needs an action or a reason in `gaps`.
 
 use super::{
-    commands::{backups, links, members, upkeep},
+    commands::{backups, busy_rewinds, links, members, upkeep},
     data::DataKind,
     operator::Operator,
     plan::Step,
@@ -154,6 +154,7 @@ pub(super) static ACTIONS: &[Action] = {
             .needs(DataKind::SAVED)
             .weight(12)
             .routes(&["/v1/backup/rewind", "/v1/backup/s3/rewind"]),
+        command!("rewind-busy", busy_rewinds::rewind).cost(Setup).needs(DataKind::SAVED).weight(5),
         // Links.
         command!("link-pause", links::pause)
             .needs(&[Links])

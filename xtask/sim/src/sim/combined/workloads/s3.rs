@@ -98,12 +98,9 @@ impl Workload for S3Objects {
 
         match update.version {
             Some(version) => {
-                // A rewind writes an object in one part, however it was uploaded.
-                for is_multipart in [layout(version).1, false] {
-                    self.etags.lock().insert(etag_of(&payload(version), is_multipart), version);
-                }
-                let options = WriteOptions { conditions, request: update.request_id.map(|_| version.into()) };
                 let is_multipart = layout(version).1;
+                self.etags.lock().insert(etag_of(&payload(version), is_multipart), version);
+                let options = WriteOptions { conditions, request: update.request_id.map(|_| version.into()) };
                 put(
                     node.s3(),
                     &bucket,
@@ -272,12 +269,6 @@ impl From<Error> for Failure {
             _ => Self::wrong(error),
         }
     }
-}
-
-/// Whether a key has another object than `multipart`, but of its size, and that one was uploaded in parts.
-pub(in crate::sim::combined) fn looks_like(held: &Versions, multipart: &Versions) -> bool {
-    let layouts = held.first().copied().map(layout).zip(multipart.first().copied().map(layout));
-    held != multipart && layouts.is_some_and(|((size, _), other)| other == (size, true))
 }
 
 pub(in crate::sim::combined) fn is_multipart(version: Version) -> bool {

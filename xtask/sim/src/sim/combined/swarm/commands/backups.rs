@@ -4,14 +4,14 @@ use super::overwrite::{KeyOutcome, Overwrite};
 use crate::sim::combined::{
     client::Client,
     disturbances::Disturbance,
-    ledger::{Key, Semantics, Versions},
+    ledger::{Key, Versions},
     site::{CheckResult, eventually, failed},
-    swarm::{DataKind, Evidence, Knob, operator::Operator, oracles::Oracle, plan::Step},
-    workloads::{KEYS, Profile, Reading, Workload, parse_key, s3},
+    swarm::{DataKind, Knob, operator::Operator, oracles::Oracle, plan::Step},
+    workloads::{KEYS, Profile, Reading, Workload, parse_key},
 };
 use rondel_backup::{
-    ApplyEvent, CreateOptions, Directory, Moment, PlannedChange, RestoreError, RestoreOptions, RewindError,
-    RewindRequest, Selection,
+    ApplyEvent, CreateOptions, Directory, KeyFate, Moment, PlanOptions, RestoreError, RestoreOptions,
+    RewindError, RewindRequest, Selection,
 };
 use std::{
     cell::{Cell, RefCell},
@@ -30,19 +30,21 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The operator's backup directory.
 pub(crate) struct Shelf {
     folder: TempDir,
-    directory: Directory,
+    pub(super) directory: Directory,
     /// Every complete backup, also if it has been thinned out since.
     backups: RefCell<Vec<Rc<Saved>>>,
     plans: Cell<u32>,
+    /// The names of the backups that plans return to.
+    pub(super) targets: RefCell<BTreeSet<String>>,
     /// Held while a command uses the directory, as its lock is.
-    in_use: tokio::sync::Mutex<()>,
+    pub(super) in_use: tokio::sync::Mutex<()>,
     /// Held while a rewind or restore writes, so that each change of a key has one cause.
     writing: tokio::sync::Mutex<()>,
 }
 
 /// A backup, as the operator has noted it.
-struct Saved {
-    name: String,
+pub(super) struct Saved {
+    pub(super) name: String,
     began: Duration,
     began_unix: Duration,
     /// The versions by workload name and key.
@@ -53,8 +55,12 @@ struct Saved {
 struct Rewind<'a> {
     workload: &'a Arc<dyn Workload>,
     plan: Directory,
-    /// The keys that the plan changes, each with the state that it replaces and the state that it writes.
-    changes: BTreeMap<Key, [Versions; 2]>,
+    /// The keys that differ, each with the state that the plan replaces and the state that it writes. After an earlier
+    /// plan within the window, a key has one such pair for each state that the plan may have found.
+    changes: BTreeMap<Key, Vec<[Versions; 2]>>,
+    /// The keys that the planner has left out because of the state that it found, and when it began.
+    left_out: BTreeSet<Key>,
+    planned_at: Duration,
     /// No client has written a key that holds the state to replace since this time, unless the ledger says so.
     seen_at: Duration,
     is_undo: bool,
@@ -106,23 +112,28 @@ pub(crate) async fn restore(operator: &Operator<'_>, step: &Step) -> CheckResult
     Ok(report.is_ok())
 }
 
-/// Rewinds a bucket to an earlier backup. The operator may then undo that, and rewind the same window again.
+/// Rewinds a bucket to an earlier backup. The operator may then undo that, and rewind the same or a wider window.
 pub(crate) async fn rewind(operator: &Operator<'_>, step: &Step) -> CheckResult<bool> {
     let mut rng = step.rng();
     let workload = operator.workload_for(step, &mut rng)?;
     let earlier = operator.shelf.backups.borrow().clone();
-    let target = &earlier[rng.index(earlier.len())];
+    let mut target = rng.index(earlier.len());
     let present = operator.take_backup(rng.chance(FULL_CHANCE)).await?;
     let has_until = rng.chance(0.5);
 
     for attempt in 0..2 {
-        let Some(rewind) = operator.plan_rewind(workload, target, &present, has_until).await? else {
+        let Some(rewind) = operator.plan_rewind(workload, &earlier[target], &present, has_until).await?
+        else {
             return Ok(attempt > 0);
         };
         operator.control.sleep(rng.between(Duration::ZERO, step.lasts / 3)).await;
         let undo = operator.apply(rewind).await?;
         if rng.chance(0.3) {
-            break;
+            match target {
+                0 => break,
+                _ => target = rng.index(target),
+            }
+            continue;
         }
 
         operator.control.sleep(rng.between(Duration::ZERO, step.lasts / 3)).await;
@@ -140,9 +151,16 @@ impl Shelf {
             folder,
             backups: RefCell::default(),
             plans: Cell::new(0),
+            targets: RefCell::default(),
             in_use: tokio::sync::Mutex::default(),
             writing: tokio::sync::Mutex::default(),
         })
+    }
+
+    pub(super) fn new_plan(&self) -> CheckResult<Directory> {
+        self.plans.update(|count| count + 1);
+        let path = self.folder.path().join(format!("plan-{}", self.plans.get()));
+        Directory::open_or_create(&path).map_err(failed("creating a plan"))
     }
 
     fn has(&self, backup: &str) -> bool {
@@ -169,7 +187,7 @@ impl Shelf {
 
 impl<'a> Operator<'a> {
     /// Adds a note to the trace. Errors name the shelf's folder, which differs between two runs of a seed.
-    fn note_of_shelf(&self, text: &str) {
+    pub(super) fn note_of_shelf(&self, text: &str) {
         let folder = self.shelf.folder.path().to_string_lossy();
         self.control.note(&text.replace(folder.as_ref(), "shelf"));
     }
@@ -179,7 +197,7 @@ impl<'a> Operator<'a> {
     }
 
     /// Repeats a backup until it is complete, and checks that it has every write that was acknowledged before it.
-    async fn take_backup(&self, is_full: bool) -> CheckResult<Rc<Saved>> {
+    pub(super) async fn take_backup(&self, is_full: bool) -> CheckResult<Rc<Saved>> {
         let mut options = CreateOptions::default();
         options.full = is_full;
         options.thin = self.plan.knobs.is_on(Knob::Thinning).then_some(Duration::ZERO);
@@ -225,8 +243,7 @@ impl<'a> Operator<'a> {
     ) -> CheckResult<Option<Rewind<'a>>> {
         let shelf = &self.shelf;
         let profile = workload.profile();
-        let path = shelf.folder.path().join(format!("plan-{}", shelf.plans.replace(shelf.plans.get() + 1)));
-        let plan = Directory::open_or_create(&path).map_err(failed("creating a plan"))?;
+        let plan = shelf.new_plan()?;
         let request = RewindRequest {
             selection: selection_of(profile),
             to: Moment::Backup(target.name.clone()),
@@ -236,40 +253,54 @@ impl<'a> Operator<'a> {
 
         let _in_use = shelf.in_use.lock().await;
         let cluster = self.site.for_backup_command(&mut self.rng());
+        let planned_at = self.now();
+        let options = PlanOptions::default();
+        shelf.targets.borrow_mut().insert(target.name.clone());
+        let saved =
+            Box::pin(rondel_backup::plan_rewind_with(&shelf.directory, &cluster, &request, &options, &plan))
+                .await;
+
         let mut planned = BTreeMap::new();
-        let on_key =
-            |[.., key]: [&[u8]; 3], change| _ = parse_key(key).map(|key| planned.insert(key, change));
-        let report = rondel_backup::plan_rewind(&shelf.directory, &cluster, &request, &plan, on_key).await;
+        let on_key = |[.., key]: [&[u8]; 3], fate| _ = parse_key(key).map(|key| planned.insert(key, fate));
+        let report = saved.and_then(|saved| saved.visit_keys(on_key).map(|()| saved.report().target.clone()));
         self.note_of_shelf(&format!("the operator plans {request:?}: {report:?}, {planned:?}"));
 
-        let Ok(report) = report else { return Ok(None) };
-        if report.target != target.name {
-            let is_told = report.warnings.iter().any(|warning| warning.contains(&target.name));
-            let state = if shelf.has(&target.name) { "existing" } else { "removed" };
-            let violation =
-                format!("a rewind takes {} in place of the {state} backup {}", report.target, target.name);
-            return if is_told {
-                Ok(None)
-            } else {
-                self.site.excuse_if_known(violation, Evidence::default()).map(|()| None)
-            };
+        let Ok(chosen) = report else { return Ok(None) };
+        if chosen != target.name {
+            return Err(format!("a rewind takes {chosen} in place of the backup {}", target.name));
         }
 
+        let is_revisited = |it: &&Rc<Saved>| {
+            it.name > target.name && it.name < present.name && shelf.targets.borrow().contains(&it.name)
+        };
+        let revisited = Vec::from_iter(shelf.backups.borrow().iter().filter(is_revisited).cloned());
         let mut changes = BTreeMap::new();
+        let mut left_out = BTreeSet::new();
         for key in 0..KEYS {
-            let [from, to] = [present, target].map(|backup| backup.contents[&(profile.name, key)].clone());
+            let state = |backup: &Saved| backup.contents[&(profile.name, key)].clone();
+            let mut steps = vec![[state(present), state(target)]];
             match planned.get(&key) {
-                Some(PlannedChange::Keep) if has_until => {}
-                Some(PlannedChange::Revert | PlannedChange::Recreate | PlannedChange::Delete) => {
-                    changes.insert(key, [from, to]);
+                Some(KeyFate::OutsideWindow) if has_until => continue,
+                // A touch has given a consistent key a TTL.
+                Some(KeyFate::Refused(why)) if why.contains("it expires") => continue,
+                None if state(present) == state(target) => continue,
+                Some(KeyFate::Revert | KeyFate::Recreate | KeyFate::Delete) => {
+                    steps.extend(revisited.iter().map(|backup| [state(backup), state(target)]));
                 }
-                None if from == to => {}
-                change => {
-                    return Err(format!("the plan has {change:?} for key {key}, from {from:?} to {to:?}"));
-                }
+                Some(KeyFate::Conflict) | None => _ = left_out.insert(key),
+                fate => return Err(format!("the plan has {fate:?} for key {key}, whose step is {steps:?}")),
             }
+            changes.insert(key, steps);
         }
-        Ok(Some(Rewind { workload, plan, changes, seen_at: present.began, is_undo: false }))
+        Ok(Some(Rewind {
+            workload,
+            plan,
+            changes,
+            left_out,
+            planned_at,
+            seen_at: present.began,
+            is_undo: false,
+        }))
     }
 
     /// Applies a plan until that succeeds, and judges its effect on each key. Returns the undo.
@@ -278,13 +309,8 @@ impl<'a> Operator<'a> {
         let overwrite = Overwrite::begin(self, rewind.workload).await?;
         let began = self.now();
         let bucket = rewind.workload.profile().name;
-
-        let run = &self.site.run;
-        for &key in rewind.changes.keys().filter(|_| rewind.is_undo) {
-            if run.was_disturbed(Disturbance::Delete(bucket, key), rewind.seen_at..=began) {
-                run.note_disturbance(Disturbance::UndoAfterDelete(bucket, key), began..=began);
-            }
-        }
+        let is_plan_current =
+            !self.site.run.was_disturbed(Disturbance::Rewind(bucket), rewind.planned_at..=began);
 
         let mut conflicts = BTreeSet::new();
         let mut refused = BTreeSet::new();
@@ -312,70 +338,54 @@ impl<'a> Operator<'a> {
         eventually(self.control, attempt).await?;
 
         let outcomes = overwrite.end(is_clean).await?;
-        let mut changes = BTreeMap::new();
-        for (key, [from, to]) in &rewind.changes {
-            if !conflicts.contains(key) && !refused.contains(key) {
-                changes.insert(*key, [to.clone(), from.clone()]);
-            }
-        }
+        let mut changes = rewind.changes.clone();
+        changes.retain(|key, _| {
+            !conflicts.contains(key) && !refused.contains(key) && !rewind.left_out.contains(key)
+        });
+        changes.values_mut().flatten().for_each(|step| step.reverse());
+
         for outcome in outcomes.iter().filter(|outcome| !refused.contains(&outcome.key)) {
             self.judged(if rewind.is_undo { Oracle::Undo } else { Oracle::Rewind });
-            self.check_rewound(&rewind, outcome, conflicts.contains(&outcome.key))?;
+            let is_conflict = conflicts.contains(&outcome.key);
+            rewind.check(outcome, is_conflict, is_plan_current)?;
         }
 
-        run.note_disturbance(Disturbance::Rewind(bucket), began..=began);
         let seen_at = began + Duration::from_nanos(1);
-        Ok(Rewind { changes, seen_at, is_undo: true, ..rewind })
+        Ok(Rewind { changes, left_out: BTreeSet::new(), seen_at, is_undo: true, ..rewind })
     }
+}
 
+impl Rewind<'_> {
     /// A key must get its planned state if it still holds what the plan saw. Otherwise it keeps what clients have written.
-    fn check_rewound(&self, rewind: &Rewind<'_>, outcome: &KeyOutcome, is_conflict: bool) -> CheckResult {
+    /// The plan `is_current` unless another rewind or a restore may have written since it was made.
+    fn check(&self, outcome: &KeyOutcome, is_conflict: bool, is_current: bool) -> CheckResult {
         let KeyOutcome { key, before, after, last_write_at } = outcome;
-        let profile = rewind.workload.profile();
-        let is_crdt = profile.semantics == Semantics::Accumulating;
-        let change = rewind.changes.get(key);
+        let steps = self.changes.get(key).map_or(&[][..], Vec::as_slice);
+        let is_left_out = self.left_out.contains(key);
+        let stays = is_conflict || is_left_out || steps.is_empty();
 
-        let problem = match change {
-            Some([from, to])
-                if is_conflict
-                    && profile.data == DataKind::S3
-                    && before == from
-                    && from == to
-                    && *last_write_at < rewind.seen_at =>
-            {
-                "has a conflict with the same object"
-            }
-            Some([from, _]) if is_conflict && before == from && *last_write_at < rewind.seen_at => {
-                "has a conflict, although no client has written it"
-            }
-            _ if after == before && (is_conflict || change.is_none()) => return Ok(()),
-            _ if is_conflict || change.is_none() => "changes, although the rewind says that it stays",
-            Some([from, to]) if after == to && (before == from || before == to) => return Ok(()),
-            Some([from, _]) if is_crdt && before.is_empty() && !from.is_empty() && !after.is_empty() => {
-                "revives a CRDT that a client has deleted"
-            }
-            // A CRDT keeps later updates, and gets the difference.
-            Some([from, to])
-                if is_crdt && before.is_empty() && after.is_empty() && !from.is_empty() && from != to =>
-            {
-                return Ok(());
-            }
-            Some([from, to]) if is_crdt && *after == &(before - &(from - to)) | &(to - from) => return Ok(()),
-            Some([from, _]) if before == from || is_crdt => "does not get its planned state",
-            _ if after == before => "stays without a conflict",
-            _ => "overwrites a later write",
+        let has_source = steps.iter().any(|[from, _]| from == before);
+        let has_target = steps.iter().any(|[_, to]| to == after);
+        let is_untouched = *last_write_at < self.seen_at && steps.iter().all(|[from, _]| from == before);
+        let problem = if stays && after != before {
+            "changes, although the rewind says that it stays"
+        } else if stays && !steps.is_empty() && is_untouched && (is_current || !is_left_out) {
+            "stays, although no client has written it"
+        } else if stays || has_target && (has_source || after == before) {
+            return Ok(());
+        } else if has_source {
+            "does not get its planned state"
+        } else if after == before {
+            "stays without a conflict"
+        } else {
+            "overwrites a later write"
         };
 
-        let has_double =
-            profile.data == DataKind::S3 && change.into_iter().flatten().any(|it| s3::looks_like(before, it));
-        let violation = format!(
-            "with undo = {}, key {key} of `{}` {problem}{}: the plan is {change:?}, and it goes from {before:?} to {after:?}",
-            rewind.is_undo,
-            profile.name,
-            if has_double { ", and has the size of a planned multipart object" } else { "" },
-        );
-        self.site
-            .excuse_if_known(violation, Evidence { bucket: profile.name, key: *key, since: rewind.seen_at })
+        Err(format!(
+            "with undo = {}, key {key} of `{}` {problem}: the plan is {steps:?}, and it goes from {before:?} to {after:?}",
+            self.is_undo,
+            self.workload.profile().name,
+        ))
     }
 }
 

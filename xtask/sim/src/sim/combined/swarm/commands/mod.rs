@@ -3,6 +3,7 @@
 //! A command may meet any fault and any other command, so the cluster may refuse it.
 
 pub(super) mod backups;
+pub(super) mod busy_rewinds;
 pub(super) mod links;
 pub(super) mod members;
 mod overwrite;

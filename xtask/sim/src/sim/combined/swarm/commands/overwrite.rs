@@ -52,9 +52,6 @@ impl<'a> Overwrite<'a> {
                 CheckResult::Ok(std::mem::replace(&mut record.is_suspended, true))
             });
             overwrite.unknown.extend(was_suspended?.then_some(key));
-            if !is_observed {
-                overwrite.note_race(key);
-            }
         }
         Ok(overwrite)
     }
@@ -64,7 +61,12 @@ impl<'a> Overwrite<'a> {
     pub(super) async fn end(self, is_clean: bool) -> CheckResult<Vec<KeyOutcome>> {
         let known = Vec::from_iter((0..KEYS).filter(|key| is_clean && !self.unknown.contains(key)));
         let found = self.hold_and_read(&known).await;
-        (0..KEYS).filter(|_| !is_clean).for_each(|key| self.note_race(key));
+        let now = self.operator.now();
+        let ended = if is_clean { now } else { Duration::MAX };
+        self.operator
+            .site
+            .run
+            .note_disturbance(Disturbance::Rewind(self.workload.profile().name), now..=ended);
 
         let mut outcomes = Vec::new();
         for (key, after) in found {
@@ -83,12 +85,9 @@ impl<'a> Overwrite<'a> {
 
     /// Holds back the writes to `keys`, and returns the states of those whose earlier writes all have a certain outcome.
     async fn hold_and_read(&self, keys: &[Key]) -> BTreeMap<Key, Versions> {
-        let Operator { site, control, plan, .. } = self.operator;
+        let Operator { site, control, .. } = self.operator;
         let mut found = BTreeMap::new();
-        let is_exact = plan.contract().freshness == Freshness::Current
-            && !plan.changes_n_val()
-            && !plan.spends(Cost::Siblings);
-        if !is_exact {
+        if !is_exact(self.operator) {
             return found;
         }
 
@@ -111,15 +110,12 @@ impl<'a> Overwrite<'a> {
         found
     }
 
-    fn note_race(&self, key: Key) {
-        let now = self.operator.now();
-        self.operator
-            .site
-            .run
-            .note_disturbance(Disturbance::RacedRewind(self.workload.profile().name, key), now..=now);
-    }
-
     fn record<T>(&self, key: Key, access: impl FnOnce(&mut KeyRecord) -> T) -> T {
         self.operator.site.record(self.workload, key, access)
     }
+}
+
+/// Whether a read by a majority of a key's owners shows exactly the writes that the run has acknowledged.
+pub(super) fn is_exact(Operator { plan, .. }: &Operator<'_>) -> bool {
+    plan.contract().freshness == Freshness::Current && !plan.changes_n_val() && !plan.spends(Cost::Siblings)
 }
