@@ -6,7 +6,7 @@ use crate::{
     error::PutError,
     get::GetOptions,
     losers::without_losers,
-    object::{Object, Sibling, latest, nameless},
+    object::{ArchivedSibling, Object, Sibling, latest, nameless},
     restore::{Restore, bucket_of, superseding},
     view::ObjectView,
 };
@@ -47,6 +47,17 @@ impl Object {
         let values =
             ObjectView::of(&object).siblings(now_ms, true).into_iter().filter(|value| !value.is_deleted());
         Some((values.map(|value| value.content).collect(), latest(&object).0 >> 16))
+    }
+
+    /// Returns for each sibling in an item of a backup the time of its write, or `None` if a restore or rewind has written it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sibling_times_in_backup(item: &Bytes) -> Vec<Option<u64>> {
+        let Ok(object) = Msg::<Self>::from_bytes(item.clone()) else { return Vec::new() };
+        let time = |sibling: &ArchivedSibling| {
+            (Dot::from(&sibling.dot).actor.birth != 0).then(|| Hlc::from(&sibling.hlc).0 >> 16)
+        };
+        object.siblings.iter().map(time).collect()
     }
 
     /// Returns an item of a backup without the values that its bucket hides from readers, or `None` if it stays as it is.

@@ -2,6 +2,7 @@
 
 use crate::runtime;
 use bytes::Bytes;
+use futures_util::future::{Either, select};
 use hyper::StatusCode;
 use rondel_admin::{
     api::backup::Members,
@@ -11,6 +12,8 @@ use rondel_env::Env;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
     error::Error,
+    pin::pin,
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
@@ -27,6 +30,9 @@ pub(crate) const TABLES_PATH: &str = "/v1/backup/tables";
 /// The parent of the routes for S3 buckets.
 pub(crate) const S3_PATH: &str = "/v1/backup/s3";
 
+/// How often the node of a long request must show that it still runs.
+const PROBE_EVERY: Duration = Duration::from_secs(3);
+
 /// Percent-encodes the value of a query parameter.
 pub(crate) fn query_value(text: &str) -> String {
     let encode = |byte: u8| match byte {
@@ -41,6 +47,8 @@ pub struct Cluster<'a> {
     discover: Box<dyn Fn() -> Result<Endpoints, Box<dyn Error + Send + Sync>> + 'a>,
     /// The clock of a simulation.
     env: Option<Env>,
+    /// The number of listeners that have failed. Requests begin after those, so that a dead node delays only one.
+    skipped: AtomicUsize,
 }
 
 /// The admin listeners of a cluster at one time, and the client with which to call them.
@@ -55,7 +63,7 @@ impl<'a> Cluster<'a> {
     /// Returns a cluster whose endpoints come from `discover`. It is called before every request and every retry, so that
     /// a long backup or restore follows changes of addresses and certificates.
     pub fn new(discover: impl Fn() -> Result<Endpoints, Box<dyn Error + Send + Sync>> + 'a) -> Self {
-        Self { discover: Box::new(discover), env: None }
+        Self { discover: Box::new(discover), env: None, skipped: AtomicUsize::new(0) }
     }
 
     /// Makes pauses follow the clock of a simulation.
@@ -93,10 +101,44 @@ impl<'a> Cluster<'a> {
         path: &str,
         body: Bytes,
     ) -> Result<T, ClusterError> {
-        self.first_answer(path, async |client, address| {
-            client.get_with_bytes(address, path, body.clone()).await
-        })
-        .await
+        let send = async |client: &AdminClient, address: &str| {
+            self.unless_silent(client, address, client.get_with_bytes(address, path, body.clone())).await
+        };
+        self.first_answer(path, send).await
+    }
+
+    /// Awaits a request that may take minutes, unless its node stops answering others.
+    pub(crate) async fn unless_silent(
+        &self,
+        client: &AdminClient,
+        address: &str,
+        request: impl Future<Output = Result<Answer, AdminError>>,
+    ) -> Result<Answer, AdminError> {
+        let silence = async {
+            loop {
+                self.sleep(PROBE_EVERY).await;
+                if let Err(error) = client.get(address, "/v1/backup/members?within_ms=0").await {
+                    return error;
+                }
+            }
+        };
+        match select(pin!(request), Box::pin(silence)).await {
+            Either::Left((answer, _)) => answer,
+            Either::Right((error, _)) => Err(error),
+        }
+    }
+
+    /// Makes later requests begin with the next listener.
+    pub(crate) fn skip_listener(&self) {
+        self.skipped.fetch_add(1, Relaxed);
+    }
+
+    /// Returns the endpoints, beginning after the listeners that have failed.
+    fn endpoints(&self) -> Result<Endpoints, ClusterError> {
+        let mut endpoints = (self.discover)().map_err(ClusterError::Discovery)?;
+        let skipped = self.skipped.load(Relaxed).checked_rem(endpoints.addresses.len());
+        endpoints.addresses.rotate_left(skipped.unwrap_or(0));
+        Ok(endpoints)
     }
 
     /// Fetches the members, and the nodes that were unreachable at some time in the last `period`.
@@ -106,7 +148,7 @@ impl<'a> Cluster<'a> {
 
     /// The client and the address for an attempt, counted from 0. Attempts go round robin over the listeners.
     pub(crate) fn endpoint(&self, attempt: usize) -> Result<(AdminClient, String), ClusterError> {
-        let Endpoints { client, mut addresses } = (self.discover)().map_err(ClusterError::Discovery)?;
+        let Endpoints { client, mut addresses } = self.endpoints()?;
         let index = attempt.checked_rem(addresses.len()).ok_or(ClusterError::Unreachable(Vec::new()))?;
         Ok((client, addresses.swap_remove(index)))
     }
@@ -117,7 +159,7 @@ impl<'a> Cluster<'a> {
         path: &str,
         send: impl AsyncFn(&AdminClient, &str) -> Result<Answer, AdminError>,
     ) -> Result<T, ClusterError> {
-        let Endpoints { client, addresses } = (self.discover)().map_err(ClusterError::Discovery)?;
+        let Endpoints { client, addresses } = self.endpoints()?;
         let (mut unavailable, mut errors) = (None, Vec::new());
         for address in addresses {
             match send(&client, &address).await {
@@ -130,6 +172,7 @@ impl<'a> Cluster<'a> {
                 Ok(answer) => return Err(ClusterError::refused(address, answer)),
                 Err(error) => errors.push(error),
             }
+            self.skip_listener();
         }
         Err(unavailable.unwrap_or(ClusterError::Unreachable(errors)))
     }

@@ -4,7 +4,7 @@ use crate::{
     backup::run_in,
     backup_undo::{DEFINITION, Site, quiet_second},
     dynamodb::TableClient,
-    harness::{Dev, json},
+    harness::{Dev, json, rondel},
     s3_client::S3,
 };
 use serde_json::json;
@@ -106,7 +106,7 @@ fn a_plan_names_its_scope_and_what_apply_will_refuse() {
         "cluster: ",
         "the bucket leases/b",
         "window: ",
-        "refuse them: 3",
+        "as refused: 3",
         "another primary key",
         "stay private",
     ] {
@@ -121,6 +121,12 @@ fn a_plan_names_its_scope_and_what_apply_will_refuse() {
 
     let (plan, _) = site.plan("private", &format!("--bucket s3/site --to {good}"));
     site.run(&format!("backup apply {plan}")).fails(1, &["--revive-access"]);
+
+    let damaged = &site.names()[1];
+    let (plan, _) =
+        site.plan("public", &format!("--bucket s3/site --to {good} --until {damaged} --revive-access"));
+    site.run(&format!("backup apply {plan}")).ok();
+    assert!(s3.get("/site/index?acl=").text().contains("AllUsers"));
 }
 
 #[test]
@@ -209,4 +215,76 @@ fn a_plan_adds_no_backup_to_the_directory_of_another_cluster() {
     run_in(&staging, &["backup", "apply", &plan]).ok();
     assert_eq!(staging.kv(&["get", "b", "k"]).ok().trim(), "real");
     assert_eq!(site.names(), [good]);
+}
+
+#[test]
+fn the_writes_of_an_undo_are_not_outside_the_window() {
+    let site = Site::new(Dev::with_s3(1, &[]));
+    let s3 = S3::new(&site.dev.address("node1", "s3"), site.dev.s3_key());
+    let write = |state: &str| {
+        site.run(&format!("kv set b k {state}")).ok();
+        s3.put("/site/k", state.as_bytes());
+    };
+    s3.put("/site", b"");
+    write("good");
+    let good = site.create();
+    write("bad");
+    let flags = format!("--bucket b --bucket s3/site --to {good} --until {}", quiet_second());
+
+    let (plan, _) = site.plan("first", &flags);
+    site.run(&format!("backup apply {plan}")).ok();
+    site.run(&format!("backup apply {plan} --undo")).ok();
+    site.inspect("remove", &site.names()[1]).ok();
+    assert_eq!(site.plan("second", &flags).1, [2, 0, 0]);
+}
+
+#[test]
+fn a_failed_first_attempt_claims_no_delete_of_a_client() {
+    let site = Site::new(Dev::start(1));
+    site.run("bucket-type create strong consistent=true --activate").ok();
+    let good = site.create();
+    site.run("kv set --type strong b junk bad").ok();
+    let (plan, _) = site.plan("plan", &format!("--type strong --to {good}"));
+    site.run("kv delete --type strong b junk").ok();
+
+    let dead = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let admins = format!("{dead},{}", site.dev.admins()[0]);
+    rondel(["backup", "apply", &plan, "--admin", &admins]).fails(1, &["1 key"]);
+    site.run(&format!("backup apply {plan} --undo")).ok();
+    assert_eq!(site.run("kv list --type strong b").ok(), "");
+}
+
+#[test]
+fn a_rewind_publishes_nothing_and_names_what_may_stay_damaged() {
+    const POLICY: &str = r#"{"Version": "2012-10-17", "Statement": [
+        {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::opened/*"}
+    ]}"#;
+
+    let site = Site::new(Dev::with_s3(1, &[]));
+    let s3 = S3::new(&site.dev.address("node1", "s3"), site.dev.s3_key());
+    for path in ["/opened", "/opened/secret", "/site"] {
+        s3.put(path, b"");
+    }
+    site.run("kv set b k good").ok();
+    site.create();
+    s3.put("/site/new", b"");
+
+    let since = quiet_second();
+    s3.send("DELETE", "/opened/secret", &[], b"");
+    assert_eq!(s3.put("/opened?policy=", POLICY.as_bytes()).status, 204);
+    s3.send("PUT", "/site/new?acl=", &[("x-amz-acl", "public-read")], b"");
+    site.run("kv set b k bad").ok();
+    let until = quiet_second();
+    site.run("kv put b k later").ok();
+
+    let buckets = "--bucket b --bucket s3/opened --bucket s3/site";
+    let (plan, planned) = site.plan("plan", &format!("{buckets} --to {since} --until {until}"));
+    assert_eq!(planned, [0; 3]);
+    let applied = site.run(&format!("backup apply {plan}"));
+    assert!(
+        applied.out.contains("may be damaged: 2") && applied.out.contains("anonymous"),
+        "{}",
+        applied.out
+    );
+    applied.fails(1, &["refused 1 key"]);
 }

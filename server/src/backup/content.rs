@@ -158,6 +158,24 @@ impl Row {
         }
     }
 
+    /// Returns the times at which clients have written an object's siblings, in Unix milliseconds.
+    #[must_use]
+    pub fn sibling_times_ms(&self) -> Vec<u64> {
+        self.sibling_times().into_iter().flatten().collect()
+    }
+
+    /// Whether the row is that of an object whose siblings are all of restores and rewinds.
+    #[must_use]
+    pub fn is_written_by_restore(&self) -> bool {
+        let times = self.sibling_times();
+        !times.is_empty() && times.iter().all(Option::is_none)
+    }
+
+    fn sibling_times(&self) -> Vec<Option<u64>> {
+        let is_object = self.service_and_key().0 == KvVnode::NAME.as_bytes();
+        if is_object { Object::sibling_times_in_backup(&self.item) } else { Vec::new() }
+    }
+
     /// Returns the row under another bucket or table of its type.
     #[must_use]
     pub fn in_bucket(self, bucket: &[u8]) -> Self {

@@ -79,13 +79,6 @@ impl TableRecord {
         })
     }
 
-    /// Whether both tables have the same primary key.
-    #[must_use]
-    pub fn has_key_of(&self, other: &Self) -> bool {
-        let [own, other] = [self, other].map(|record| record.to_definition().map(|table| table.schema.keys));
-        own == other
-    }
-
     fn to_definition(&self) -> Option<TableDefinition> {
         let encoded = BASE64_STANDARD.decode(&self.definition).ok()?;
         let definition = Msg::<TableDefinition>::from_bytes(encoded.into()).ok()?.to_owned();

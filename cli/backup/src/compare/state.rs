@@ -7,7 +7,7 @@ use crate::{
     sorting::{PositionSet, Sorter, split, split_hash},
 };
 use bytes::Bytes;
-use rondel_server::backup::{Row, Skipped, TableRecord, s3::VersionRecord};
+use rondel_server::backup::{Row, Skipped, s3::VersionRecord};
 
 /// One backup, and the keys of it that are selected.
 pub(crate) struct BackupState<'a> {
@@ -75,14 +75,6 @@ impl<'a> BackupState<'a> {
 
     pub(crate) fn selects_tables(&self) -> bool {
         self.settings.tables.iter().any(|table| self.options.includes_table(table))
-    }
-
-    /// Returns the names of the tables that have another primary key in an earlier backup.
-    pub(crate) fn tables_rekeyed_since(&self, earlier: &Self) -> Vec<&str> {
-        let is_rekeyed = |table: &&TableRecord| {
-            earlier.settings.tables.iter().any(|other| other.name == table.name && !other.has_key_of(table))
-        };
-        self.settings.tables.iter().filter(is_rekeyed).map(|table| &*table.name).collect()
     }
 
     /// Counts the selected S3 objects with version ids that only an earlier backup has.

@@ -136,6 +136,9 @@ pub async fn create(
     mut on_event: impl FnMut(CreateEvent) + Send,
 ) -> Result<CreateReport, CreateError> {
     directory.check_keys()?;
+    if directory.is_plan()? {
+        return Err(DirectoryError::NotEmpty(directory.path().to_owned()).into());
+    }
 
     let mut passed_ms = 0;
     let mut removed_early = 0;

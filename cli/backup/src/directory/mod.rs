@@ -21,7 +21,7 @@ mod foreign;
 mod manifest;
 mod marks;
 mod names;
-mod owner;
+pub(crate) mod owner;
 mod reader;
 mod retention;
 mod s3;
@@ -87,7 +87,12 @@ impl Directory {
     pub fn open(path: &Path) -> Result<Self, DirectoryError> {
         refuse_url(path)?;
         if !is_backup_directory(path) {
-            return Err(DirectoryError::NotFound(path.to_owned()));
+            return Err(match fs::read_dir(path) {
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                    DirectoryError::reading(path)(error)
+                }
+                _ => DirectoryError::NotFound(path.to_owned()),
+            });
         }
         let lock_path = path.join(READERS_LOCK);
         let readers_lock = open_lock(&lock_path).or_else(|_| File::open(&lock_path)).ok();
@@ -174,6 +179,12 @@ impl Directory {
     ) -> Result<impl Iterator<Item = (String, Manifest)>, DirectoryError> {
         let names = self.names()?.into_iter().rev();
         Ok(names.filter_map(|name| self.manifest(&name).ok().map(|manifest| (name, manifest))))
+    }
+
+    /// Whether the directory holds the plan of a rewind, whose one manifest has the format of changes but no base.
+    pub(crate) fn is_plan(&self) -> Result<bool, DirectoryError> {
+        let is_plan = |manifest: Manifest| manifest.format == FORMAT_CHANGES && manifest.after.is_none();
+        Ok(matches!(&self.names()?[..], [only] if self.manifest(only).is_ok_and(is_plan)))
     }
 
     /// Whether the backup still exists. Without the readers' lock, another process may remove it at any time.

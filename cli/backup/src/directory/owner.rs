@@ -7,7 +7,7 @@ use std::{
 };
 
 /// Gives a file the owner and group of `folder`. Only root may do that, and other users keep their files.
-pub(super) fn inherit(file: &File, folder: &Path) {
+pub(crate) fn inherit(file: &File, folder: &Path) {
     if let (Ok(own), Ok(folder)) = (file.metadata(), folder.metadata())
         && own.uid() == 0
         && folder.uid() != 0

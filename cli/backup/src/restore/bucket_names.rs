@@ -56,7 +56,10 @@ impl RestoreOptions {
             kinds.insert(S3_TYPE.to_owned());
         }
 
-        kinds.retain(|kind| Some(kind.as_bytes()) != self.selected_type());
+        // The bucket is right, and the key is not.
+        if kinds.iter().any(|kind| Some(kind.as_bytes()) == self.selected_type()) {
+            return String::new();
+        }
         let name = String::from_utf8_lossy(wanted);
         kinds
             .iter()

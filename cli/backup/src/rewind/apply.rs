@@ -2,6 +2,7 @@
 
 use super::{
     RewindError,
+    check::{StepCheck, check_steps},
     journal::{BatchRecord, Journal},
     plan::LiveCluster,
     saved::{KeyFate, SavedPlan, Step, names_of},
@@ -22,7 +23,6 @@ use rondel_admin::{
 };
 use rondel_server::backup::{Frame, s3::S3Rewind};
 use std::{
-    cell::Cell,
     collections::{BTreeMap, BTreeSet},
     io::Read as _,
     iter, slice,
@@ -47,6 +47,8 @@ pub enum ApplyEvent<'a> {
     Conflict([&'a [u8]; 3]),
     /// The cluster has refused to write a key, for this reason.
     Refused([&'a [u8]; 3], &'a str),
+    /// A key that was last written outside the window stays, but may have damage for this reason.
+    Doubtful([&'a [u8]; 3], &'a str),
     /// An S3 object that is public in the target stays private.
     StaysPrivate([&'a [u8]; 3]),
     /// Some keys are sent again after this error.
@@ -69,6 +71,8 @@ pub struct ApplyReport {
     pub unreadable: u64,
     /// The S3 objects that are public in the target, and stay private.
     pub private: u64,
+    /// The keys that stay although they may have damage.
+    pub doubtful: u64,
     /// The keys of `applied` that this run has written.
     pub applied_now: u64,
 }
@@ -107,8 +111,7 @@ pub async fn apply_rewind(
 
     // The planner has withheld what must not become public, but that of release 0.1.6 has left it to the nodes.
     let may_publish = saved.report().present.is_some();
-    let listener = Cell::new(0);
-    let run = Run { plan, manifest, cluster, clock: (settings.now_ms, cluster.now()), listener: &listener };
+    let run = Run { plan, manifest, cluster, clock: (settings.now_ms, cluster.now()) };
     let mut report = ApplyReport { target: saved.report().target.clone(), ..ApplyReport::default() };
     let mut done = 0;
     let mut applied_before = 0;
@@ -189,6 +192,7 @@ impl ApplyReport {
         let (count, event) = match fate {
             KeyFate::Conflict => (&mut self.conflicts, ApplyEvent::Conflict(names)),
             KeyFate::Refused(why) => (&mut self.refused, ApplyEvent::Refused(names, why)),
+            KeyFate::Doubtful(why) => (&mut self.doubtful, ApplyEvent::Doubtful(names, why)),
             KeyFate::StaysPrivate => (&mut self.private, ApplyEvent::StaysPrivate(names)),
             _ => return,
         };
@@ -220,8 +224,6 @@ struct Run<'a> {
     cluster: &'a Cluster<'a>,
     /// The cluster's time at an instant.
     clock: (u64, Instant),
-    /// Selects the admin listener. It moves on after each failure, so that later batches avoid a dead node.
-    listener: &'a Cell<usize>,
 }
 
 /// The outcome of one attempt at a step.
@@ -259,14 +261,16 @@ impl Run<'_> {
         }
         let query = format!("{times}&is_in_doubt={}", now_ms.saturating_sub(record.began_ms) > DOUBT_MS_MAX);
         record.refused.clear();
-        record.in_doubt = due;
+        if is_new {
+            record.conflicts = self.overtaken(batch, &due).await?;
+        }
+        record.in_doubt = &due - &record.conflicts;
         journal.put(&record)?;
 
         for attempt in 0.. {
             let query = format!("{query}&is_first={}", is_new && attempt == 0);
             let mut failure = None;
-            for (index, outcome) in self.attempt(self.listener.get(), batch, &record.in_doubt, &query).await?
-            {
+            for (index, outcome) in self.attempt(batch, &record.in_doubt, &query).await? {
                 let outcomes = match outcome {
                     StepOutcome::Applied => &mut record.applied,
                     StepOutcome::Conflict => &mut record.conflicts,
@@ -291,7 +295,7 @@ impl Run<'_> {
                 }
                 Some(error) => {
                     on_event(ApplyEvent::Retrying(&error));
-                    self.listener.update(|listener| listener + 1);
+                    self.cluster.skip_listener();
                     self.cluster.sleep(RETRY_DELAY).await;
                 }
             }
@@ -299,19 +303,36 @@ impl Run<'_> {
         Ok(reasons)
     }
 
+    /// Returns the steps whose keys a client has written, of those whose results bear no mark of the rewind. After a failed
+    /// attempt, a client's equal write would pass for the rewind's, and an undo would reverse it.
+    async fn overtaken(
+        &self,
+        batch: &[Step],
+        due: &BTreeSet<usize>,
+    ) -> Result<BTreeSet<usize>, ClusterError> {
+        let is_unmarked = |index: &usize| {
+            let [_, to] = &batch[*index];
+            to.table_name().is_some() || !to.is_in_ranges() && to.item.is_empty()
+        };
+        let indexes = Vec::from_iter(due.iter().copied().filter(is_unmarked));
+        let steps = Vec::from_iter(indexes.iter().map(|index| batch[*index].clone()));
+
+        let checks = indexes.into_iter().zip(check_steps(self.cluster, &steps).await?);
+        let overtaken = checks.filter(|(_, check)| matches!(check, StepCheck::Reached | StepCheck::Changed));
+        Ok(overtaken.map(|(index, _)| index).collect())
+    }
+
     async fn attempt(
         &self,
-        listener: usize,
         batch: &[Step],
         due: &BTreeSet<usize>,
         query: &str,
     ) -> Result<Vec<(usize, StepOutcome)>, RewindError> {
         let (of_s3, others): (Vec<usize>, Vec<usize>) =
             due.iter().partition(|index| batch[**index][0].is_s3_key());
-        let mut outcomes = self.post_rows(listener, batch, others, query).await?;
+        let mut outcomes = self.post_rows(batch, others, query).await?;
 
-        let requests =
-            of_s3.into_iter().map(async |index| (index, self.post_s3(listener, &batch[index], query).await));
+        let requests = of_s3.into_iter().map(async |index| (index, self.post_s3(&batch[index], query).await));
         for (index, outcome) in
             stream::iter(requests).buffer_unordered(S3_REQUESTS_AT_ONCE).collect::<Vec<_>>().await
         {
@@ -322,7 +343,6 @@ impl Run<'_> {
 
     async fn post_rows(
         &self,
-        listener: usize,
         batch: &[Step],
         indexes: Vec<usize>,
         query: &str,
@@ -331,13 +351,16 @@ impl Run<'_> {
         let mut body = BytesMut::new();
         indexes.iter().flat_map(|index| batch[*index].clone()).for_each(|row| Frame::Row(row).put(&mut body));
 
-        let (client, address) = self.cluster.endpoint(listener)?;
+        let (client, address) = self.cluster.endpoint(0)?;
         let path = format!("/v1/backup/rewind?{query}");
-        let mut rewound: Rewound =
-            match parse(client.post_bytes(&address, &path, body.freeze()).await, address, &path) {
-                Ok(rewound) => rewound,
-                Err(error) => return Ok(vec![(first, StepOutcome::Failed(error))]),
-            };
+        let answer = self
+            .cluster
+            .unless_silent(&client, &address, client.post_bytes(&address, &path, body.freeze()))
+            .await;
+        let mut rewound: Rewound = match parse(answer, address, &path) {
+            Ok(rewound) => rewound,
+            Err(error) => return Ok(vec![(first, StepOutcome::Failed(error))]),
+        };
 
         let outcome = |(sent, index): (usize, usize)| {
             let refused = rewound.refused.remove(&sent).map(StepOutcome::Refused);
@@ -350,12 +373,7 @@ impl Run<'_> {
         Ok(indexes.into_iter().enumerate().map(outcome).collect())
     }
 
-    async fn post_s3(
-        &self,
-        listener: usize,
-        [from, to]: &Step,
-        query: &str,
-    ) -> Result<StepOutcome, RewindError> {
+    async fn post_s3(&self, [from, to]: &Step, query: &str) -> Result<StepOutcome, RewindError> {
         let [_, bucket, key] = from.names().unwrap_or_default().map(String::from_utf8_lossy);
         let (to, data) = s3_object(to).unzip();
         let step = S3Rewind { key: key.into_owned(), from: s3_object(from).map(|(record, _)| record), to };
@@ -370,9 +388,10 @@ impl Run<'_> {
             read.map(|count| (count > 0).then(|| Bytes::from(chunk))).transpose()
         });
 
-        let (client, address) = self.cluster.endpoint(listener)?;
+        let (client, address) = self.cluster.endpoint(0)?;
         let path = format!("{S3_PATH}/rewind?bucket={}&{query}", query_value(&bucket));
-        let answer = client.post_stream(&address, &path, iter::once(Ok(line.into())).chain(chunks)).await;
+        let request = client.post_stream(&address, &path, iter::once(Ok(line.into())).chain(chunks));
+        let answer = self.cluster.unless_silent(&client, &address, request).await;
         Ok(match parse(answer, address, &path) {
             Ok(true) => StepOutcome::Applied,
             Ok(false) => StepOutcome::Conflict,

@@ -1,6 +1,6 @@
 //! The journal of a plan: which batches were sent, and which of their steps were not applied. It has no keys or values.
 
-use crate::directory::DirectoryError;
+use crate::directory::{DirectoryError, owner};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -65,6 +65,7 @@ impl Journal {
     pub(super) fn put(&mut self, record: &BatchRecord) -> Result<(), DirectoryError> {
         let line = serde_json::to_vec(record)?;
         let mut file = File::options().append(true).create(true).mode(0o600).open(&self.path)?;
+        self.path.parent().into_iter().for_each(|plan| owner::inherit(&file, plan));
         let offset = fs::metadata(&self.path)?.len() + 1;
 
         // The line break comes first, because it also ends a torn line.

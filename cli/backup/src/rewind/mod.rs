@@ -5,10 +5,12 @@
 
 mod apply;
 mod check;
+mod guards;
 mod journal;
 mod plan;
 mod saved;
 mod steps;
+mod window;
 mod writer;
 
 pub use apply::{ApplyEvent, ApplyReport, apply_rewind};

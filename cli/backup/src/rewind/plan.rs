@@ -4,6 +4,7 @@ use super::{
     RewindError,
     saved::{PlanRecord, PlanReport, SavedPlan},
     steps::{KeyCounts, Planner, WindowBackups},
+    window::Window,
     writer::PlanWriter,
 };
 use crate::{
@@ -70,6 +71,10 @@ pub fn first_backup_after(directory: &Directory, until: &Moment) -> Result<Optio
     let is_after = |name: &String| match until {
         Moment::Backup(until) => date_of(name) >= date_of(until),
         Moment::Named(until) => name == until,
+        // A name has no fraction of a second.
+        Moment::Time(until_ms) if *date_of(name) == *name_at(*until_ms) => {
+            directory.manifest(name).is_ok_and(|manifest| manifest.began_ms >= *until_ms)
+        }
         Moment::Time(until_ms) => *date_of(name) > *name_at(*until_ms),
     };
     Ok(directory.names()?.into_iter().find(is_after))
@@ -149,7 +154,11 @@ pub async fn plan_rewind_with<'a>(
     let mut planner = Planner {
         cluster,
         writer: PlanWriter::new(plan)?,
-        window_ms: request.until_ms.map(|until_ms| since_ms.unwrap_or(0)..=until_ms),
+        window: request.until_ms.map(|until_ms| Window {
+            target_ms: target.began_ms,
+            since_ms: since_ms.unwrap_or(0),
+            until_ms,
+        }),
         revives_access: options.revive_access,
         counts: KeyCounts::default(),
     };

@@ -31,6 +31,8 @@ pub enum KeyFate {
     Conflict,
     /// It stays, because the cluster would refuse the write for this reason.
     Refused(String),
+    /// It was last written outside the window, and stays, but may have damage for this reason.
+    Doubtful(String),
     /// The S3 object is public only in the target, and does not become public. Its other changes have an entry of their own.
     StaysPrivate,
 }
@@ -158,7 +160,9 @@ impl KeyFate {
             Self::Revert => Some(PlannedChange::Revert),
             Self::Recreate => Some(PlannedChange::Recreate),
             Self::Delete => Some(PlannedChange::Delete),
-            Self::OutsideWindow | Self::Conflict | Self::Refused(_) => Some(PlannedChange::Keep),
+            Self::OutsideWindow | Self::Conflict | Self::Refused(_) | Self::Doubtful(_) => {
+                Some(PlannedChange::Keep)
+            }
             Self::Unreadable => Some(PlannedChange::Unreadable),
             Self::StaysPrivate => None,
         }

@@ -3,7 +3,9 @@
 use super::{
     RewindError,
     check::{StepCheck, check_steps},
+    guards::BucketGuards,
     saved::{KeyFate, Step},
+    window::{Window, Written},
     writer::PlanWriter,
 };
 use crate::{
@@ -12,9 +14,8 @@ use crate::{
     directory::{DirectoryError, identity},
 };
 use bytes::Bytes;
-use rondel_server::backup::Row;
-use rustc_hash::{FxHashMap, FxHashSet};
-use std::ops::RangeInclusive;
+use rondel_server::backup::{Row, s3::VersionRecord};
+use rustc_hash::FxHashMap;
 
 /// The rows that are held in memory while they are paired. A larger plan takes several passes over the backups.
 const PAIRED_BYTES_MAX: usize = 256 << 20;
@@ -50,8 +51,8 @@ pub(super) struct KeyCounts {
 pub(super) struct Planner<'a> {
     pub(super) cluster: &'a Cluster<'a>,
     pub(super) writer: PlanWriter<'a>,
-    /// Keys that were last written outside these times stay.
-    pub(super) window_ms: Option<RangeInclusive<u64>>,
+    /// Keys that were last written outside it stay.
+    pub(super) window: Option<Window>,
     pub(super) revives_access: bool,
     pub(super) counts: KeyCounts,
 }
@@ -59,71 +60,124 @@ pub(super) struct Planner<'a> {
 impl Planner<'_> {
     /// Adds the keys of one selection to the plan.
     pub(super) async fn add(&mut self, backups: &WindowBackups<'_>) -> Result<(), RewindError> {
-        let (keys, bytes) = self.find_changes(backups)?;
+        let guards = BucketGuards::ask(self.cluster, &backups.target, self.revives_access).await?;
+        let (keys, bytes) = self.find_changes(backups, &guards)?;
 
         let passes = bytes.div_ceil(PAIRED_BYTES_MAX) as u128;
         for pass in 0..passes {
-            let is_due = |key: &RowId| u128::from_le_bytes(*key) % passes == pass && keys.contains(key);
-            let steps = pair(rows_of(&backups.present, is_due)?, rows_of(&backups.target, is_due)?);
+            let is_due = |key: &RowId| u128::from_le_bytes(*key) % passes == pass && keys.contains_key(key);
+            let mut steps = pair(rows_of(&backups.present, is_due)?, rows_of(&backups.target, is_due)?);
+
+            let is_late = |[row, _]: &mut Step| keys[&identity(row)] == Written::AfterUnlessUndone;
+            let late = Vec::from_iter(steps.extract_if(.., is_late));
+            steps.extend(self.retain_undone(late).await?);
+
             let steps = self.withhold_access(steps)?;
             let changed = self.add_checked(steps, backups).await?;
+            let changed = self.add_withheld(changed, &backups.target).await?;
             self.add_revisited(changed, backups).await?;
         }
         Ok(())
     }
 
-    /// Returns the keys that have changed in the window, and the memory that their rows take.
+    /// Returns the keys that may have changed in the window, and the memory that their rows take.
     fn find_changes(
         &mut self,
         backups: &WindowBackups<'_>,
-    ) -> Result<(FxHashSet<RowId>, usize), DirectoryError> {
-        let WindowBackups { target, present, .. } = backups;
-        let rekeyed = present.tables_rekeyed_since(target);
-        let mut keys = FxHashSet::default();
+        guards: &BucketGuards,
+    ) -> Result<(FxHashMap<RowId, Written>, usize), DirectoryError> {
+        let mut keys = FxHashMap::default();
         let mut bytes = 0;
-        let mut written = Ok(());
+        let mut saved = Ok(());
 
-        let unchanged = compare(target, present, |row, change, row_bytes| {
+        let unchanged = compare(&backups.target, &backups.present, |row, change, row_bytes| {
             self.counts.compared += 1;
             self.counts.has_linked_keys |= row.is_in_ranges();
 
-            // A change of tags, or the removal of a newer version, leaves an S3 object with its earlier time.
-            let written_ms =
-                row.written_ms().filter(|at_ms| !row.is_s3_key() || *at_ms >= target.chain[0].began_ms);
-            let window = self.window_ms.as_ref();
-            let fate = if change == KeyChange::Unreadable {
-                self.counts.unreadable += 1;
-                KeyFate::Unreadable
-            } else if row.table_name().is_some_and(|table| rekeyed.contains(&table)) {
-                KeyFate::Refused("the table has another primary key now; delete it, and restore it".into())
-            } else if window.zip(written_ms).is_some_and(|(window, at_ms)| !window.contains(&at_ms)) {
-                KeyFate::OutsideWindow
-            } else {
-                self.counts.untimed += u64::from(window.is_some() && written_ms.is_none());
-                keys.insert(identity(row));
-                bytes += row_bytes + ROW_OVERHEAD_BYTES;
-                return;
+            let written = self.window.map_or(Written::Within, |window| window.place(row));
+            let fate = match (written, guards.refusal(row)) {
+                _ if change == KeyChange::Unreadable => {
+                    self.counts.unreadable += 1;
+                    KeyFate::Unreadable
+                }
+                (Written::Outside, _) => KeyFate::OutsideWindow,
+                (_, Some(why)) => KeyFate::Refused(why.clone()),
+                (Written::Doubtful(why), None) => KeyFate::Doubtful(why.into()),
+                (Written::Within | Written::Untimed | Written::AfterUnlessUndone, None) => {
+                    self.counts.untimed += u64::from(written == Written::Untimed);
+                    keys.insert(identity(row), written);
+                    bytes += row_bytes + ROW_OVERHEAD_BYTES;
+                    return;
+                }
             };
-            if written.is_ok() {
-                written = self.writer.put_kept(row, &fate);
+            if saved.is_ok() {
+                saved = self.writer.put_kept(row, &fate);
             }
         })?;
-        written?;
+        saved?;
 
         self.counts.compared += unchanged;
         self.counts.unchanged += unchanged;
         Ok((keys, bytes))
     }
 
+    /// Returns the steps of the S3 objects that an undo has written after the window. Those of clients stay.
+    async fn retain_undone(&mut self, steps: Vec<Step>) -> Result<Vec<Step>, RewindError> {
+        // Without its version, a step is due only if a rewind has written the object.
+        let without_version =
+            |[from, to]: &Step| Ok([with_record(from, |it| it.serial = 0.into())?, to.clone()]);
+        let probes = steps.iter().map(without_version).collect::<Result<Vec<Step>, DirectoryError>>()?;
+
+        let mut undone = Vec::new();
+        for (step, check) in steps.into_iter().zip(check_steps(self.cluster, &probes).await?) {
+            match check {
+                StepCheck::Due => undone.push(step),
+                _ => self.writer.put_kept(&step[0], &KeyFate::OutsideWindow)?,
+            }
+        }
+        Ok(undone)
+    }
+
+    /// Adds the S3 objects that an earlier plan has rewound but kept private. Returns the other targets.
+    async fn add_withheld(
+        &mut self,
+        mut targets: Vec<Row>,
+        backup: &BackupState<'_>,
+    ) -> Result<Vec<Row>, RewindError> {
+        let is_public = |row: &mut Row| row.s3_record().is_some_and(|record| record.is_public());
+        let mut steps = Vec::new();
+        for to in targets.extract_if(.., is_public) {
+            steps.push([with_record(&to, |record| _ = record.narrow_acl_to(None))?, to]);
+        }
+
+        targets.extend(self.add_due(steps, [backup; 2]).await?);
+        Ok(targets)
+    }
+
+    /// Adds the steps that are due, and returns the targets of the others.
+    async fn add_due(
+        &mut self,
+        steps: Vec<Step>,
+        backups: [&BackupState<'_>; 2],
+    ) -> Result<Vec<Row>, RewindError> {
+        let checks = check_steps(self.cluster, &steps).await?;
+        let mut targets = Vec::new();
+        for ([from, to], check) in steps.into_iter().zip(checks) {
+            match check {
+                StepCheck::Due => self.writer.put_step([from, to], backups)?,
+                _ => targets.push(to),
+            }
+        }
+        Ok(targets)
+    }
+
     /// Keeps the steps from making S3 objects public, since an administrator may have withdrawn that access on purpose.
     fn withhold_access(&mut self, steps: Vec<Step>) -> Result<Vec<Step>, DirectoryError> {
         let mut narrowed = Vec::with_capacity(steps.len());
         for [from, mut to] in steps {
-            if !self.revives_access
-                && let Some(((mut record, data), [_, bucket, _])) = s3_object(&to).zip(to.names())
-                && record.narrow_acl_to(from.s3_record().as_ref())
-            {
-                to = s3_row(&String::from_utf8_lossy(bucket), &record, data)?;
+            let is_public = |row: &Row| row.s3_record().is_some_and(|record| record.is_public());
+            if !self.revives_access && is_public(&to) && !is_public(&from) {
+                to = with_record(&to, |record| _ = record.narrow_acl_to(None))?;
                 self.writer.put_kept(&to, &KeyFate::StaysPrivate)?;
                 if from.content(0).map(|content| content.mark())
                     == to.content(0).map(|content| content.mark())
@@ -172,17 +226,19 @@ impl Planner<'_> {
             }
             let by_id = FxHashMap::from_iter(targets.drain(..).map(|row| (identity(&row), row)));
             let steps = pair(rows_of(earlier, |key| by_id.contains_key(key))?, by_id);
-
-            let checks = check_steps(self.cluster, &steps).await?;
-            for ([from, to], check) in steps.into_iter().zip(checks) {
-                match check {
-                    StepCheck::Due => self.writer.put_step([from, to], [earlier, &backups.target])?,
-                    _ => targets.push(to),
-                }
-            }
+            targets = self.add_due(steps, [earlier, &backups.target]).await?;
         }
         Ok(targets.iter().try_for_each(|row| self.writer.put_kept(row, &KeyFate::Conflict))?)
     }
+}
+
+/// Returns the row of an S3 object with a changed record.
+fn with_record(row: &Row, change: impl FnOnce(&mut VersionRecord)) -> Result<Row, DirectoryError> {
+    let Some(((mut record, data), [_, bucket, _])) = s3_object(row).zip(row.names()) else {
+        return Ok(row.clone());
+    };
+    change(&mut record);
+    s3_row(&String::from_utf8_lossy(bucket), &record, data)
 }
 
 /// Returns some rows of a backup. They keep no buffer of their files alive.

@@ -15,7 +15,9 @@ use crate::{
 };
 use clap::Args;
 use rondel_admin::client::AdminError;
-use rondel_backup::{ApplyEvent, ApplyReport, ClusterError, Directory, RewindError, SavedPlan};
+use rondel_backup::{
+    ApplyEvent, ApplyReport, ClusterError, Directory, DirectoryError, RewindError, SavedPlan,
+};
 use serde::Serialize;
 use std::{
     io::{self, Write},
@@ -67,6 +69,7 @@ impl Report for ApplyOutput {
         let kept = [
             ("conflicts", "written since, and kept"),
             ("refused", "refused"),
+            ("doubtful", "kept, although they may be damaged"),
             ("private", "public in the backup, and kept private"),
         ];
         for (kind, label) in kept.into_iter().filter(|(kind, _)| self.keys.count(kind) > 0) {
@@ -77,8 +80,10 @@ impl Report for ApplyOutput {
 }
 
 pub(super) async fn run(flags: &Apply, output: Output) -> anyhow::Result<()> {
-    if Directory::open(&flags.plan).is_err() {
-        return Err(rewind_failure(RewindError::NotAPlan(flags.plan.clone())));
+    match Directory::open(&flags.plan) {
+        Ok(_) => {}
+        Err(error @ DirectoryError::Read { .. }) => return Err(error.into()),
+        Err(_) => return Err(rewind_failure(RewindError::NotAPlan(flags.plan.clone()))),
     }
     let directory = match flags.dry_run {
         true => location::open(&flags.plan, &flags.key_file, output)?,
@@ -98,11 +103,12 @@ pub(super) async fn run(flags: &Apply, output: Output) -> anyhow::Result<()> {
 
     let progress = Progress::new("keys", Some(summary.steps), output.is_json());
     progress.show(0, 0);
-    let mut keys = KeyList::new(&["conflicts", "refused", "private"], true);
+    let mut keys = KeyList::new(&["conflicts", "refused", "doubtful", "private"], true);
     let show = |event: ApplyEvent<'_>| match event {
         ApplyEvent::Progress(count) => progress.show(count, count),
         ApplyEvent::Conflict(names) => keys.add("conflicts", names, None),
         ApplyEvent::Refused(names, reason) => keys.add("refused", names, Some(reason)),
+        ApplyEvent::Doubtful(names, reason) => keys.add("doubtful", names, Some(reason)),
         ApplyEvent::StaysPrivate(names) => keys.add("private", names, None),
         ApplyEvent::Retrying(error) => {
             progress.suspend(|| output.note(format!("retrying: {}", cause_of(error))))
@@ -150,6 +156,12 @@ fn check_complete(report: &ApplyReport) -> anyhow::Result<()> {
             ),
             "check these keys: `rondel backup get` shows their values in any backup. If another rewind has written them, \
              undo it and make a new plan",
+        ));
+    }
+    if report.doubtful > 0 {
+        return Err(failure(
+            format!("{} may still be damaged; all others are done", counted(report.doubtful, "key")),
+            "check these keys, and repair them by hand",
         ));
     }
     if report.private > 0 {

@@ -13,10 +13,11 @@ use std::{
 /// The kinds of keys that a plan writes.
 const WRITTEN: [&str; 3] = ["revert", "recreate", "delete"];
 /// The kinds of keys that stay, with their labels.
-const KEPT: [(&str, &str); 5] = [
+const KEPT: [(&str, &str); 6] = [
     ("keep", "keep, as written outside the window"),
     ("conflicts", "keep, as written since the window"),
-    ("refused", "keep, as the cluster would refuse them"),
+    ("refused", "keep, as refused"),
+    ("doubtful", "keep, although they may be damaged"),
     ("private", "public in the backup, but stay private without --revive-access"),
     ("unreadable", "unreadable"),
 ];
@@ -57,6 +58,7 @@ impl PlanOutput {
             KeyFate::OutsideWindow => keys.add("keep", names, None),
             KeyFate::Conflict => keys.add("conflicts", names, None),
             KeyFate::Refused(why) => keys.add("refused", names, Some(&why)),
+            KeyFate::Doubtful(why) => keys.add("doubtful", names, Some(&why)),
             KeyFate::StaysPrivate => keys.add("private", names, None),
             _ => keys.add("unreadable", names, None),
         };

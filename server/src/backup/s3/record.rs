@@ -301,6 +301,12 @@ impl VersionRecord {
         self.etag.is_none()
     }
 
+    /// Whether the version's ACL is `public-read`.
+    #[must_use]
+    pub fn is_public(&self) -> bool {
+        self.is_public
+    }
+
     /// Whether the version has an id of its own, unlike a null version.
     #[must_use]
     pub fn has_version_id(&self) -> bool {

@@ -280,7 +280,7 @@ impl<'a> Operator<'a> {
             let state = |backup: &Saved| backup.contents[&(profile.name, key)].clone();
             let mut steps = vec![[state(present), state(target)]];
             match planned.get(&key) {
-                Some(KeyFate::OutsideWindow) if has_until => continue,
+                Some(KeyFate::OutsideWindow | KeyFate::Doubtful(_)) if has_until => continue,
                 // A touch has given a consistent key a TTL.
                 Some(KeyFate::Refused(why)) if why.contains("it expires") => continue,
                 None if state(present) == state(target) => continue,
