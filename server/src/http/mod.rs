@@ -19,6 +19,7 @@ mod discovery;
 mod error_code;
 mod feeds;
 mod index;
+mod integrity;
 mod lists;
 mod login;
 mod map_reduce;

@@ -10,6 +10,7 @@ use super::{
     body::Upload,
     conditions::{Conditions, Tags, Validators, Verdict},
     content::{self, DELETED, TOKEN, VCLOCK},
+    integrity,
     refusal::Refusal,
     siblings::{self, Several},
 };
@@ -56,7 +57,8 @@ async fn get(asked: &ParsedRequest<'_>, path: &BucketPath, key: Bytes) -> Result
     };
     if asked.method != Method::HEAD {
         let (found, meter) = asked.ask(get).await.map_err(refusal)?;
-        return respond(asked, path, found.and_then(FoundValue::object), meter);
+        let response = respond(asked, path, found.and_then(FoundValue::object), meter)?;
+        return integrity::select_range(&asked.headers, response).await;
     }
 
     let ((fetched, lengths), meter) = Box::pin(asked.ask(Head(get))).await.map_err(refusal)?;
@@ -161,6 +163,7 @@ pub(super) async fn put(
         put.options = guarded(asked, &put.bucket, key, put.options).await?;
     }
     put.content.value = body.receive(asked).await?;
+    integrity::check_md5(&asked.headers, &put.content.value)?;
     let is_guarded = asked.headers.contains_key(IF_NOT_MODIFIED);
     let ((stored, token), meter) = if is_consistent {
         let mut put = conditional(asked, put);

@@ -12,7 +12,7 @@ use crate::{
     riak_json,
 };
 use axum::{
-    http::{Method, StatusCode},
+    http::{HeaderValue, Method, StatusCode, header},
     response::Response,
 };
 use bytes::Bytes;
@@ -36,9 +36,10 @@ pub(super) async fn bucket_props(
         Method::PUT => {
             let mut set = SetBucketProps { bucket: bucket(path)?, change: PropsChange::default() };
             asked.check(&set)?;
-            set.change = change(asked, body, "bucket").await?;
+            let (change, has_backend) = change(asked, body, "bucket").await?;
+            set.change = change;
             asked.call(set).await?;
-            confirmed(asked).await
+            Ok(warn_of_backend(confirmed(asked).await?, has_backend))
         }
         Method::DELETE => {
             asked.call(ResetBucketProps { bucket: bucket(path)? }).await?;
@@ -66,14 +67,27 @@ pub(super) async fn type_props(
     body: &mut Upload,
 ) -> Result<Response, Refusal> {
     if asked.is_read() {
-        let props = asked.call(TypeProps { kind }).await?;
-        return Ok(json(&json!({ "props": props.to_json() })));
+        let mut props = asked.call(TypeProps { kind }).await?.to_json();
+        // Scripts for Riak wait for this. Clients see only active types.
+        props.insert("active".into(), true.into());
+        return Ok(json(&json!({ "props": props })));
     }
     let mut set = SetTypeProps { kind, change: PropsChange::default() };
     asked.check(&set)?;
-    set.change = change(asked, body, "bucket type").await?;
+    let (change, has_backend) = change(asked, body, "bucket type").await?;
+    set.change = change;
     asked.call(set).await?;
-    Ok(done(asked))
+    Ok(warn_of_backend(done(asked), has_backend))
+}
+
+/// In Riak, a backend is how a bucket gets expiry.
+fn warn_of_backend(mut response: Response, has_backend: bool) -> Response {
+    const WARNING: &str =
+        "299 rondel \"the property backend has no effect; keys expire by the property ttl\"";
+    if has_backend {
+        response.headers_mut().append(header::WARNING, HeaderValue::from_static(WARNING));
+    }
+    response
 }
 
 /// Returns the response with a bucket's properties.
@@ -93,8 +107,12 @@ fn with_name(props: &Props, name: &[u8]) -> Map<String, Value> {
     told
 }
 
-/// Parses a change of properties from the request body.
-async fn change(asked: &ParsedRequest<'_>, body: &mut Upload, what: &str) -> Result<PropsChange, Refusal> {
+/// Parses a change of properties from the request body, and returns whether it names a backend.
+async fn change(
+    asked: &ParsedRequest<'_>,
+    body: &mut Upload,
+    what: &str,
+) -> Result<(PropsChange, bool), Refusal> {
     if !asked.sends_json() {
         let text = "properties are sent as JSON: add the header Content-Type: application/json\n";
         return Err(Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
@@ -105,10 +123,13 @@ async fn change(asked: &ParsedRequest<'_>, body: &mut Upload, what: &str) -> Res
         let form = "{\"props\":{...bucket properties...}}\n";
         Refusal::bad_request(format!("{what} PUT must be a JSON object of the form:\n{form}"))
     })?;
-    if let Some(props) = json.get("props").unwrap_or(&json).as_object() {
+    let props = json.get("props").unwrap_or(&json);
+    if let Some(props) = props.as_object() {
         check_limits(props).map_err(Refusal::bad_request)?;
     }
-    PropsChange::from_json(&json).map_err(|wrong| invalid(&wrong))
+
+    let change = PropsChange::from_json(&json).map_err(|wrong| invalid(&wrong))?;
+    Ok((change, props.get("backend").is_some()))
 }
 
 fn check_limits(props: &Map<String, Value>) -> Result<(), String> {
@@ -135,7 +156,13 @@ fn depth(value: &Value) -> usize {
 
 /// Returns the error response for invalid properties: a JSON object with the reason for each.
 pub(super) fn invalid(wrong: &[InvalidProp]) -> Refusal {
+    let why = |prop: &InvalidProp| match &*prop.name {
+        "placement" if !prop.why.contains("chash_keyfun") => {
+            format!("{}; chash_keyfun sets the same", prop.why)
+        }
+        _ => prop.why.clone(),
+    };
     let reasons: Map<String, Value> =
-        wrong.iter().map(|prop| (prop.name.clone(), prop.why.clone().into())).collect();
+        wrong.iter().map(|prop| (prop.name.clone(), why(prop).into())).collect();
     Refusal::bad_request(Value::Object(reasons).to_string()).in_json()
 }

@@ -53,6 +53,11 @@ pub(super) fn one(
 ) -> Result<Response, Refusal> {
     let mut headers = content::write(&sibling.content, path)?;
     describe(&mut headers, &content::validators(&sibling), context, now_ms);
+    // RFC 9110 reserves this coding for `Accept-Encoding`.
+    if headers.get(header::CONTENT_ENCODING).is_some_and(|coding| coding == "identity") {
+        headers.remove(header::CONTENT_ENCODING);
+    }
+
     let value = sibling.metered(meter).content.value;
     let mut response = Response::new(Body::from(value));
     *response.extensions_mut() = spelling::extensions(headers.iter().map(|(name, _)| name));

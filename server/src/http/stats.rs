@@ -101,12 +101,19 @@ pub(super) fn get(asked: &ParsedRequest<'_>) -> Result<Response, Refusal> {
     let name_of = |node| status.members.iter().find(|member| member.node == node).map(|member| &*member.name);
     let connected =
         status.connections.iter().filter(|peer| peer.connected).filter_map(|peer| name_of(peer.node));
+    // Riak counts the partitions that a node owns first, and Rondel all its replicas.
+    let slots = status.members.iter().map(|member| member.slots).sum::<usize>().max(1) as f64;
+    let partitions = |owned: usize| whole(owned as f64 / slots * status.partitions as f64);
+    let ownership =
+        Vec::from_iter(status.members.iter().map(|it| format!("{{'{}',{}}}", it.name, partitions(it.slots))));
     let mut figures = Map::from_iter([
         ("nodename".to_owned(), json!(status.name)),
         ("riak_kv_version".to_owned(), String::from_utf8_lossy(SERVER_VERSION).into()),
         ("rondel_version".to_owned(), env!("CARGO_PKG_VERSION").into()),
         ("ring_members".to_owned(), json!(members)),
         ("connected_nodes".to_owned(), connected.collect()),
+        ("ring_ownership".to_owned(), format!("[{}]", ownership.join(",")).into()),
+        ("storage_backend".to_owned(), "rondel".into()),
         ("ring_num_partitions".to_owned(), json!(status.partitions)),
         ("ring_creation_size".to_owned(), json!(status.partitions)),
     ]);
@@ -127,7 +134,7 @@ fn put_figures(figures: &mut Map<String, Value>, before: &Note, now: &Note) {
         put(format!("node_{what}s"), times.count);
         put(format!("node_{what}s_total"), now.count);
         put(format!("node_{what}_fsm_time_mean"), 1e6 * times.sum_s / times.count.max(1.0));
-        for (share, name) in [(0.5, "median"), (0.95, "95"), (0.99, "99")] {
+        for (share, name) in [(0.5, "median"), (0.95, "95"), (0.99, "99"), (1.0, "100")] {
             put(format!("node_{what}_fsm_time_{name}"), 1e6 * times.quantile_s(share));
         }
     }

@@ -381,7 +381,7 @@ impl PbService for KvService {
         request: RpbGetBucketReq,
     ) -> Result<RpbBucketProps, RiakError> {
         let bucket = bucket(request.r#type, request.bucket).map_err(Error::from)?;
-        let props = self.server.call(who, BucketProps { bucket }).await.map_err(of_props)?;
+        let props = self.server.call(who, BucketProps { bucket }).await.map_err(of_list)?;
         Ok(props::told(&props))
     }
 
@@ -397,7 +397,7 @@ impl PbService for KvService {
     async fn set_bucket_props(&self, who: &Principal, request: RpbSetBucketReq) -> Result<(), RiakError> {
         let bucket = bucket(request.r#type, request.bucket).map_err(Error::from)?;
         let asked = SetBucketProps { bucket, change: props::meant(&request.props)? };
-        self.server.call(who, asked).await.map_err(of_props)
+        self.server.call(who, asked).await.map_err(of_list)
     }
 
     async fn reset_bucket_props(&self, who: &Principal, request: RpbResetBucketReq) -> Result<(), RiakError> {

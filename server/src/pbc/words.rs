@@ -53,7 +53,7 @@ fn search_error(error: &rondel_search::Error, code: ErrorCode) -> RiakError {
     }
 }
 
-/// Maps an error of a properties request, for which Riak words an unknown type differently.
+/// Maps an error of a type's properties or of a reset, for which Riak words an unknown type differently.
 pub(super) fn of_props(error: Error) -> RiakError {
     match error {
         Error::Name(NameError::UnknownType(name)) => RiakError::InvalidBucketType(name),
@@ -61,7 +61,7 @@ pub(super) fn of_props(error: Error) -> RiakError {
     }
 }
 
-/// Maps an error of a listing, for which Riak words an unknown type differently.
+/// Maps an error of a listing or of a bucket's properties, for which Riak words an unknown type differently.
 pub(super) fn of_list(error: Error) -> RiakError {
     match error {
         Error::Name(NameError::UnknownType(name)) => RiakError::NoBucketType(name),
