@@ -91,6 +91,7 @@ rondel kv import cities.csv --bucket cities
 rondel kv import cities.jsonl --into cities-copy --ttl 30d
 rondel kv export cities --output cities.jsonl
 rondel kv export cities --csv > cities.csv
+rondel kv migrate --from riak1:8087 --type maps,sessions --dry-run
 rondel feed create mail orders
 rondel feed create audit users --prefix eu/ --from now --retention 12h
 rondel feed read mail

@@ -119,6 +119,11 @@ impl PbHosts {
         )
     }
 
+    /// Returns the HTTP listeners of the same cluster.
+    pub(crate) fn http_hosts(&self, admin: &[String]) -> HttpHosts {
+        HttpHosts { hosts: self.hosts.clone(), admin: admin.to_vec(), cluster: self.cluster.clone() }
+    }
+
     /// Returns the admin listeners of the same cluster: `admin`, or those that the other flags lead to.
     pub(crate) fn admin_hosts(&self, admin: &[String]) -> AdminHosts {
         AdminHosts {

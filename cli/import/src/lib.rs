@@ -21,6 +21,7 @@
 
 mod cells;
 mod columns;
+mod crdt;
 mod csv_export;
 mod encoding;
 mod error;
@@ -33,6 +34,7 @@ mod table;
 mod tests;
 mod types;
 
+pub use crdt::{CrdtFields, CrdtValue};
 pub use csv_export::{CsvCaveats, SPREADSHEET_CELL_CHARS_MAX, write_csv_header, write_csv_row};
 pub use encoding::{decode_text, read_text};
 pub use encoding_rs::Encoding;

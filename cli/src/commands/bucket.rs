@@ -13,7 +13,7 @@ use crate::{
 };
 use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
 use hyper::StatusCode;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use rondel_admin::client::{AdminClient, AdminError, Answer};
 use rondel_server::confirmation::UnconfirmedError;
 use serde::{Deserialize, Serialize};
@@ -58,7 +58,10 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     rt::single_threaded()?.block_on(async {
         let report = match &command {
             Command::Show(bucket) => {
-                let answer = bucket.send(async |client, host, path| client.get(host, path).await).await?;
+                let answer = send(&bucket.servers, bucket.names(), async |client, host, path| {
+                    client.get(host, path).await
+                })
+                .await?;
                 let PropsBody { mut props } = serde_json::from_slice(&answer.body).map_err(|_| {
                     failure_of(
                         Kind::Failed,
@@ -76,20 +79,14 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                     return Err(failure_of(Kind::Usage, "no property is given", advice));
                 }
 
-                if let Some(n_val) = bucket_type::n_val_above_default(&props) {
-                    irreversible::confirm(
-                        &format!("a cluster with fewer replicas of each partition gets {n_val}"),
-                        output,
-                    )?;
-                }
-
-                let body = json!({ "props": props });
-                bucket.send(async |client, host, path| client.put(host, path, &body).await).await?;
-                bucket_type::warn_of_ineffective(&props, output);
+                set_props(&bucket.servers, bucket.names(), &props, output).await?;
                 bucket.report(Outcome::Done("updated"))
             }
             Command::Reset(bucket) => {
-                bucket.send(async |client, host, path| client.delete(host, path).await).await?;
+                send(&bucket.servers, bucket.names(), async |client, host, path| {
+                    client.delete(host, path).await
+                })
+                .await?;
                 bucket.report(Outcome::Done("reset"))
             }
         };
@@ -97,33 +94,58 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     })
 }
 
-impl BucketArgs {
-    /// Sends a request for the bucket's properties, with failover. All such requests are idempotent.
-    async fn send(
-        &self,
-        request: impl AsyncFn(&AdminClient, &str, &str) -> Result<Answer, AdminError>,
-    ) -> anyhow::Result<Answer> {
-        let hosts = self.servers.resolve()?;
-        let client = admin_client::from_environment()?.with_confirmation();
-        let path = format!(
-            "/types/{}/buckets/{}/props",
-            utf8_percent_encode(&self.bucket_type, NON_ALPHANUMERIC),
-            utf8_percent_encode(&self.bucket, NON_ALPHANUMERIC)
-        );
+/// Overrides properties of the bucket with this type and name, on all nodes.
+pub(super) async fn set_props(
+    servers: &HttpHosts,
+    names: [&[u8]; 2],
+    props: &Map<String, Value>,
+    output: Output,
+) -> anyhow::Result<()> {
+    if let Some(n_val) = bucket_type::n_val_above_default(props) {
+        irreversible::confirm(
+            &format!("a cluster with fewer replicas of each partition gets {n_val}"),
+            output,
+        )?;
+    }
 
-        let mut problems = Vec::new();
-        for host in &hosts {
-            match request(&client, host, &path).await {
-                Ok(answer) if answer.status.is_success() => return Ok(answer),
-                Ok(answer) if answer.status == StatusCode::SERVICE_UNAVAILABLE => {
-                    problems.push(format!("{host}: {}", answer.text()));
-                }
-                Ok(answer) => return Err(refusal(&answer)),
-                Err(error) => problems.push(message(&error.into())),
+    let body = json!({ "props": props });
+    send(servers, names, async |client, host, path| client.put(host, path, &body).await).await?;
+    bucket_type::warn_of_ineffective(props, output);
+    Ok(())
+}
+
+/// Sends a request for the bucket's properties, with failover. All such requests are idempotent.
+async fn send(
+    servers: &HttpHosts,
+    [kind, bucket]: [&[u8]; 2],
+    request: impl AsyncFn(&AdminClient, &str, &str) -> Result<Answer, AdminError>,
+) -> anyhow::Result<Answer> {
+    let hosts = servers.resolve()?;
+    let client = admin_client::from_environment()?.with_confirmation();
+    let path = format!(
+        "/types/{}/buckets/{}/props",
+        percent_encode(kind, NON_ALPHANUMERIC),
+        percent_encode(bucket, NON_ALPHANUMERIC)
+    );
+
+    let mut problems = Vec::new();
+    for host in &hosts {
+        match request(&client, host, &path).await {
+            Ok(answer) if answer.status.is_success() => return Ok(answer),
+            Ok(answer) if answer.status == StatusCode::SERVICE_UNAVAILABLE => {
+                problems.push(format!("{host}: {}", answer.text()));
             }
+            Ok(answer) => return Err(refusal(&answer)),
+            Err(error) => problems.push(message(&error.into())),
         }
-        let message = format!("no node serves the request: {}", problems.join("; "));
-        Err(failure_of(Kind::Unavailable, message, "`rondel status` shows which nodes are up"))
+    }
+    let message = format!("no node serves the request: {}", problems.join("; "));
+    Err(failure_of(Kind::Unavailable, message, "`rondel status` shows which nodes are up"))
+}
+
+impl BucketArgs {
+    fn names(&self) -> [&[u8]; 2] {
+        [self.bucket_type.as_bytes(), self.bucket.as_bytes()]
     }
 
     fn report(&self, outcome: Outcome) -> BucketReport<'_> {

@@ -146,6 +146,20 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     })
 }
 
+/// Creates and activates a type, or else updates it.
+pub(super) async fn make(
+    hosts: &AdminHosts,
+    name: &str,
+    props: Map<String, Value>,
+    is_new: bool,
+    output: Output,
+) -> anyhow::Result<()> {
+    confirm_effects(hosts, &props, output).await?;
+    set(hosts, if is_new { "create" } else { "update" }, TypeChange { name: name.into(), props }, output)
+        .await?;
+    if is_new { send(hosts, "activate", &TypeName { name: name.into() }).await } else { Ok(()) }
+}
+
 async fn delete(options: DeleteOptions, output: Output) -> anyhow::Result<()> {
     let ByName { name, hosts } = options.target;
     let wait = Wait::begin(options.timeout, "rondel bucket-type list", output);
@@ -238,7 +252,7 @@ async fn send(hosts: &AdminHosts, what: &str, body: &impl Serialize) -> anyhow::
     change::<Value>(hosts, &format!("/v1/bucket-types/{what}"), body).await.map(drop)
 }
 
-async fn all(hosts: &AdminHosts) -> anyhow::Result<BucketTypes> {
+pub(super) async fn all(hosts: &AdminHosts) -> anyhow::Result<BucketTypes> {
     get(hosts, "/v1/bucket-types").await
 }
 

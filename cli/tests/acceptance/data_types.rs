@@ -136,10 +136,8 @@ fn commands_for_whole_buckets_see_data_types() {
         assert_eq!(kv(&["list", "b", "--limit", "4"]).ok(), "k1\nk1\nk2\nother\n", "an object and a counter");
         assert_eq!(kv(&["query", "b", "$key", "k", "l", "--type", "sets"]).ok(), "k1\nk2\n");
 
-        kv(&["export", "b", "--type", "sets"]).fails(1, &["data types (set)", "rondel backup create"]);
-        let export = kv(&["export", "b"]);
-        assert_eq!(export.out.lines().count(), 1, "{export:?}");
-        export.fails(1, &["3 counters", "rondel backup create"]);
+        assert_eq!(kv(&["export", "b", "--type", "sets"]).ok().lines().count(), 3);
+        assert_eq!(kv(&["export", "b"]).ok().lines().count(), 4, "an object and three counters");
 
         let erase = |words: &[&str]| kv(&[&["erase", "b"], words].concat()).ok();
         assert_eq!(

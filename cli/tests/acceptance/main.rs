@@ -78,6 +78,7 @@ mod repair;
 mod restarts;
 mod revocation;
 mod riak_clients;
+mod riak_migration;
 mod ring_growth;
 mod routing;
 mod rust_client;

@@ -23,7 +23,8 @@ use serde_json::value::{RawValue, to_raw_value};
 /// | `value` or `value_base64` | required; a value that is not a string is stored as `application/json` |
 /// | `bucket` or `bucket_base64` | a string or a number |
 /// | `bucket_type` | a string or a number |
-/// | `content_type`, `charset`, `content_encoding` | a [`Text`] |
+/// | `content_type`, `charset`, `content_encoding` | a [`Text`]; the content type may name a [CRDT](crate::CrdtValue) |
+/// | `untyped` | `true` for a value without a content type, which would otherwise get one by its form |
 /// | `metadata`, `indexes` | [`Pairs`] |
 /// | `links` | a list of objects with `bucket`, `key` and `tag` |
 /// | `expires_at_ms` | milliseconds since the Unix epoch |
@@ -46,6 +47,8 @@ pub struct Record {
     value_base64: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     content_type: Option<Text>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    untyped: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     charset: Option<Text>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -92,6 +95,7 @@ impl Record {
             value: value.map(|value| to_raw_value(&value)).transpose()?,
             value_base64,
             content_type: text(&content.content_type),
+            untyped: content.content_type.is_none(),
             charset: text(&content.charset),
             content_encoding: text(&content.content_encoding),
             metadata: Pairs(content.usermeta.clone()),
@@ -143,7 +147,7 @@ impl Record {
         let natural_type = Bytes::from_static(natural_type.as_bytes());
         let content = RpbContent {
             value,
-            content_type: Some(bytes(self.content_type).unwrap_or(natural_type)),
+            content_type: bytes(self.content_type).or((!self.untyped).then_some(natural_type)),
             charset: bytes(self.charset),
             content_encoding: bytes(self.content_encoding),
             usermeta: self.metadata.0,
@@ -219,6 +223,7 @@ mod tests {
         for (key, content) in [
             (&b"a"[..], content(b"text \xc3\xa9\n", "text/plain")),
             (b"t", odd_type),
+            (b"u", RpbContent { content_type: None, ..content(b"v", "") }),
             (b"\xff\x00", content(b"\x80\x81", "image/png")),
             (b"j", content(b"{\"a\": 1.50}", "application/json")),
             (b"w", whole),

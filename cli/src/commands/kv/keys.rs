@@ -38,7 +38,7 @@ impl KeyWriter {
     }
 
     /// Returns the keys in the order in which they were written.
-    pub(super) fn finish(mut self) -> io::Result<impl Iterator<Item = io::Result<Bytes>>> {
+    pub(super) fn finish(mut self) -> io::Result<impl Iterator<Item = io::Result<Bytes>> + use<>> {
         self.file.seek(SeekFrom::Start(0))?;
         let file = self.file.into_inner().map_err(io::IntoInnerError::into_error)?;
         let mut file = BufReader::new(file);

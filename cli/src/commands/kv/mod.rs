@@ -2,6 +2,7 @@
 
 mod add;
 mod counter;
+mod crdt;
 mod delete;
 mod empty_result;
 mod erase;
@@ -10,6 +11,7 @@ mod get;
 mod import;
 mod keys;
 mod list;
+mod migrate;
 mod names;
 mod output_file;
 mod prefix;
@@ -17,6 +19,7 @@ mod put;
 mod query;
 mod range;
 mod replace;
+mod source;
 mod stall;
 #[cfg(test)]
 mod test_server;
@@ -78,6 +81,8 @@ pub(crate) enum Command {
     Import(import::Options),
     /// Export a bucket as JSON Lines or CSV
     Export(export::Options),
+    /// Copy a Riak cluster: its bucket types, properties, objects and CRDTs
+    Migrate(migrate::Options),
 }
 
 /// Runs a `rondel kv` subcommand on a single-threaded runtime.
@@ -99,6 +104,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             Command::Query(options) => query::run(&options, output).await,
             Command::Import(options) => Box::pin(import::run(&options, output)).await,
             Command::Export(options) => Box::pin(export::run(&options, output)).await,
+            Command::Migrate(options) => Box::pin(migrate::run(&options, output)).await,
         }
     })
 }

@@ -178,7 +178,12 @@ async fn converse(mut stream: TcpStream, contents: &Mutex<Contents>) {
 fn answer(frame: &pbc::Frame, contents: &mut Contents, out: &mut BytesMut) -> ControlFlow<()> {
     match Code::from_number(frame.code) {
         Some(Code::RpbPingReq) => pbc::put_empty(out, Code::RpbPingResp),
-        Some(Code::RpbGetServerInfoReq) => pbc::put_empty(out, Code::RpbGetServerInfoResp),
+        Some(Code::RpbGetServerInfoReq) => {
+            // The time tells a node of Rondel from one of Riak.
+            let time = pbc::encode_passed_ms(rt::unix_ms());
+            out.extend(u32::try_from(time.len() + 1).unwrap().to_be_bytes());
+            out.extend([Code::RpbGetServerInfoResp.number()].into_iter().chain(time));
+        }
         Some(Code::RpbGetReq) if contents.refuses_gets => {
             pbc::put(out, &RpbErrorResp { errmsg: "{r_val_unsatisfied,2,1}".into(), errcode: 0 }).unwrap();
         }

@@ -1,35 +1,36 @@
 //! `rondel kv export`: writes a bucket's objects as JSON Lines or CSV, one record per sibling, with all metadata.
-//! Tombstones are omitted. CRDTs cannot be exported, and cause an error that names an alternative.
+//! Tombstones are omitted, and a CRDT is one record.
 //!
-//! The server streams the objects ([`BucketWalk`]). If it cannot, the export lists the keys and then reads each object.
+//! Rondel streams the objects ([`BucketWalk`]). Riak's stream shows a single replica, so there the export lists the keys and
+//! then reads each one, as it does for CRDTs.
 
 mod writer;
 
 use super::{
-    Connection, LISTING_MS, bucket_type,
-    counter::untyped_counter,
-    empty_result, gave_up,
+    Connection, LISTING_MS, bucket_type, empty_result,
     keys::KeyWriter,
     kind_of,
-    names::{BucketArgs, ObjectNames},
+    names::BucketArgs,
     output_file::OutputFile,
+    source::{self, BucketSource},
     stall::report_stalls,
     walk::{BucketWalk, WalkOutcome},
 };
 use crate::{
     commands::progress::Progress,
-    failure::{Advise, Kind, failure, failure_of},
+    failure::{Kind, failure, failure_of},
     output::{Output, record_output, visible},
 };
 use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use indicatif::HumanCount;
 use rondel_client::Client;
 use rondel_proto::riak::{
     QuorumArg,
-    messages::{RpbCSBucketReq, RpbGetBucketReq, RpbGetBucketResp, RpbGetReq, RpbGetResp, RpbListKeysReq},
+    messages::{
+        RpbCSBucketReq, RpbContent, RpbGetBucketReq, RpbGetBucketResp, RpbIndexObject, RpbListKeysReq,
+    },
 };
 use std::{
     cell::Cell,
@@ -75,31 +76,18 @@ pub(crate) struct Options {
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     options.connection.wait_for_rate_limits(output);
 
-    let bucket = options.bucket.name()?;
-    refuse_data_types(options, &bucket).await?;
     let totals = match &options.output {
-        Some(path) => export_to_file(options, &bucket, path, output).await?,
-        None => export(options, &bucket, &mut record_output(), output).await?,
+        Some(path) => export_to_file(options, path, output).await?,
+        None => export(options, &mut record_output(), output).await?,
     };
     totals.summary().into_iter().for_each(|line| output.note(line));
-    match totals.counters {
-        0 => Ok(()),
-        counters => Err(failure(
-            format!("the bucket also has {} counters, which are not in the export", HumanCount(counters)),
-            COPIES_DATA_TYPES,
-        )),
-    }
+    Ok(())
 }
 
-async fn export_to_file(
-    options: &Options,
-    bucket: &Bytes,
-    path: &Path,
-    output: Output,
-) -> anyhow::Result<Totals> {
+async fn export_to_file(options: &Options, path: &Path, output: Output) -> anyhow::Result<Totals> {
     let mut file = OutputFile::create(path)?;
     let Some(previous_bytes) = file.previous_bytes() else {
-        return export(options, bucket, &mut file, output).await;
+        return export(options, &mut file, output).await;
     };
     let unchanged = format!("{} is unchanged", path.display());
     // Returning removes the temporary file. SIGHUP is left alone, so that `nohup` keeps working.
@@ -108,14 +96,14 @@ async fn export_to_file(
         biased;
         _ = interrupt.recv() => None,
         _ = terminate.recv() => None,
-        totals = export(options, bucket, &mut file, output) => Some(totals),
+        totals = export(options, &mut file, output) => Some(totals),
     };
     let interrupted = || Err(failure_of(Kind::Interrupted, "interrupted", "run the same command again"));
     let totals = exported.unwrap_or_else(interrupted).with_context(|| unchanged.clone())?;
     // A misspelt bucket is an empty one, and must not wipe out the previous export.
     if totals.objects == 0 && previous_bytes > file.written_bytes()? {
         return Err(failure(
-            format!("{unchanged}: the bucket `{}` has no objects", visible(bucket)),
+            format!("{unchanged}: the bucket `{}` has no objects", visible(&options.bucket.name()?)),
             "check the bucket and --type; to export an empty bucket, remove the file first",
         ));
     }
@@ -123,17 +111,17 @@ async fn export_to_file(
     Ok(totals)
 }
 
-async fn export(
-    options: &Options,
-    bucket: &Bytes,
-    out: &mut dyn Write,
-    output: Output,
-) -> anyhow::Result<Totals> {
+async fn export(options: &Options, out: &mut dyn Write, output: Output) -> anyhow::Result<Totals> {
+    let source = &options.source(output).await?;
+    let bucket = &source.bucket;
     let is_on_terminal = options.output.is_none() && io::stdout().is_terminal();
     let progress = Progress::new("objects", None, output.is_json() || is_on_terminal);
     let mut writer = RecordWriter::new(options.format(bucket), out, &progress)?;
     let answers = Cell::new(0);
-    let work = write_objects(options, bucket, &mut writer, &answers);
+    let client = options.connection.busy_client(ATTEMPTS, options.concurrency.into())?;
+    let counters = KeyWriter::new()?;
+    let work =
+        BucketExport { options, source, client, writer: &mut writer, counters, answers: &answers }.run();
     let notify = |notice: &str| progress.suspend(|| output.note(notice));
     let written = tokio::select! {
         written = report_stalls(&options.connection, work, || Some(answers.get()), notify) => written,
@@ -149,38 +137,121 @@ async fn export(
     Ok(totals)
 }
 
-/// Writes all objects, and counts the servers' answers in `answers`.
-async fn write_objects(
-    options: &Options,
-    bucket: &Bytes,
-    writer: &mut RecordWriter<'_>,
-    answers: &Cell<u64>,
-) -> anyhow::Result<()> {
-    let request = RpbCSBucketReq {
-        bucket: bucket.clone(),
-        r#type: bucket_type(options.bucket_type.as_ref()),
-        r: options.r.map(QuorumArg::to_wire),
-        timeout: options.connection.timeout_ms(),
-        cover_context: options.unordered.then_some(Bytes::from_static(RpbCSBucketReq::UNORDERED)),
-        // This also reports counters.
-        only_keys: Some(false),
-        ..RpbCSBucketReq::default()
-    };
-    let mut walk = BucketWalk::new(&options.connection, request)?;
-    let walking = walk.run(|part| {
-        answers.update(|count| count + 1);
-        part.iter().try_for_each(|found| {
-            if found.object.content.is_empty() {
-                writer.skip_counter();
-            }
-            writer.put(&found.key, &found.object.content)
-        })
-    });
-    match walking.await? {
-        WalkOutcome::Whole => Ok(()),
-        WalkOutcome::Throttled => within_rate_limit(options, bucket, &walk, writer, answers).await,
-        WalkOutcome::Refused => one_by_one(options, bucket, &walk, writer, answers).await,
+struct BucketExport<'a, 'w> {
+    options: &'a Options,
+    source: &'a BucketSource,
+    client: Client,
+    writer: &'a mut RecordWriter<'w>,
+    /// The keys that may have a counter of the default type, which a read of an object does not show.
+    counters: KeyWriter,
+    /// Counts the servers' answers.
+    answers: &'a Cell<u64>,
+}
+
+impl BucketExport<'_, '_> {
+    async fn run(mut self) -> anyhow::Result<()> {
+        let Self { options, source, answers, .. } = self;
+        let request = RpbCSBucketReq {
+            bucket: source.bucket.clone(),
+            r#type: source.bucket_type.clone(),
+            r: options.r.map(QuorumArg::to_wire),
+            timeout: source.timeout_ms,
+            cover_context: options.unordered.then_some(Bytes::from_static(RpbCSBucketReq::UNORDERED)),
+            // This also reports counters.
+            only_keys: Some(false),
+            ..RpbCSBucketReq::default()
+        };
+        let mut walk = BucketWalk::new(&options.connection, request)?;
+        let take = |part: Vec<RpbIndexObject>| {
+            answers.update(|count| count + 1);
+            part.iter().try_for_each(|found| self.put(&found.key, &found.object.content))
+        };
+        let outcome =
+            if source.is_riak || source.has_crdts { WalkOutcome::Refused } else { walk.run(take).await? };
+
+        match outcome {
+            WalkOutcome::Whole => {}
+            WalkOutcome::Throttled => self.within_rate_limit(&walk).await?,
+            WalkOutcome::Refused => self.one_by_one(&walk).await?,
+        }
+        self.write_counters().await
     }
+
+    fn put(&mut self, key: &Bytes, contents: &[RpbContent]) -> io::Result<()> {
+        if contents.is_empty() && !self.source.is_riak && self.source.has_legacy_counters() {
+            self.counters.put(key)?;
+        }
+        self.writer.put(key, contents)
+    }
+
+    /// Continues a scan in key order with one request per object, each of which can wait for the rate limit.
+    async fn within_rate_limit(&mut self, walk: &BucketWalk) -> anyhow::Result<()> {
+        let mut keys = KeyWriter::new()?;
+        let mut remaining = walk.remaining_keys();
+        let listing = remaining.run(|part| {
+            self.answers.update(|count| count + 1);
+            part.iter().try_for_each(|found| keys.put(&found.key))
+        });
+        match listing.await? {
+            WalkOutcome::Whole => self.read_each(keys.finish()?).await,
+            _ => self.one_by_one(walk).await,
+        }
+    }
+
+    /// Lists the keys, and reads those that the scan has not delivered.
+    async fn one_by_one(&mut self, walk: &BucketWalk) -> anyhow::Result<()> {
+        // Retries protect work that is done. Before the first object, an outage fails the export at once.
+        let lister = if walk.has_begun() { self.client.clone() } else { self.options.connection.client()? };
+        let answers = self.answers;
+        let keys = self.source.keys(&lister, || answers.update(|count| count + 1)).await?;
+        self.read_each(keys.filter(|key| key.as_ref().map_or(true, |key| walk.is_left(key)))).await
+    }
+
+    async fn read_each(&mut self, keys: impl Iterator<Item = io::Result<Bytes>>) -> anyhow::Result<()> {
+        let (source, client) = (self.source, &self.client.clone());
+        let reads = stream::iter(keys).map(|key| async move {
+            let key = key.context("cannot read the keys from their temporary file")?;
+            let contents =
+                source.read(client, &key).await.map_err(|error| read_failure(source, &key, &error))?;
+            anyhow::Ok((key, contents))
+        });
+
+        let mut objects = reads.buffered(self.options.concurrency.into());
+        let mut previous = None;
+        while let Some((key, contents)) = objects.try_next().await? {
+            self.answers.update(|count| count + 1);
+            // A key with both an object and a counter is listed twice.
+            self.put(&key, if previous.as_ref() == Some(&key) { &[] } else { &contents })?;
+            previous = Some(key);
+        }
+        Ok(())
+    }
+
+    async fn write_counters(self) -> anyhow::Result<()> {
+        let Self { options, source, client, writer, counters, answers } = self;
+        let client = &client;
+        let reads = stream::iter(counters.finish()?).map(|key| async move {
+            let key = key.context("cannot read the keys from their temporary file")?;
+            let counter = source.read_legacy_counter(client, &key).await;
+            anyhow::Ok((counter.map_err(|error| read_failure(source, &key, &error))?, key))
+        });
+
+        let mut counters = reads.buffered(options.concurrency.into());
+        while let Some((counter, key)) = counters.try_next().await? {
+            answers.update(|count| count + 1);
+            writer.put(&key, counter.as_slice())?;
+        }
+        Ok(())
+    }
+}
+
+fn read_failure(source: &BucketSource, key: &[u8], error: &rondel_client::Error) -> anyhow::Error {
+    let name = visible(&[&source.bucket[..], b"/", key].concat());
+    failure_of(
+        kind_of(&error.cause),
+        format!("cannot read {name}: {}", error.cause),
+        format!("{}; then run the export again", error.cause.advice()),
+    )
 }
 
 impl Options {
@@ -192,24 +263,45 @@ impl Options {
             is_csv: self.csv || extension.is_some_and(|extension| extension.eq_ignore_ascii_case("csv")),
         }
     }
-}
 
-const COPIES_DATA_TYPES: &str = "`rondel backup create` also backs up data types";
+    /// Asks the servers what they are, and what the bucket holds.
+    async fn source(&self, output: Output) -> anyhow::Result<BucketSource> {
+        let client = self.connection.client()?;
+        let bucket = self.bucket.name()?;
+        let bucket_type = bucket_type(self.bucket_type.as_ref());
+        let is_riak = source::is_riak(&client).await;
+        if is_riak {
+            output.hint(
+                "Riak lists one replica of each key: export only while `riak admin transfers` shows none",
+            );
+        }
 
-/// Fails for a CRDT bucket, so that an empty file is not mistaken for its export.
-async fn refuse_data_types(options: &Options, bucket: &Bytes) -> anyhow::Result<()> {
-    let Some(kind) = bucket_type(options.bucket_type.as_ref()) else { return Ok(()) };
-    let asked = RpbGetBucketReq { bucket: bucket.clone(), r#type: Some(kind) };
-    // A user who may not read the bucket's properties may still read its objects.
-    let Ok(found) = options.connection.client()?.call::<RpbGetBucketResp>(&asked).await else {
-        return Ok(());
-    };
-    match found.props.datatype {
-        None => Ok(()),
-        Some(datatype) => Err(failure(
-            format!("{} holds data types ({}), which can't be exported", visible(bucket), visible(&datatype)),
-            COPIES_DATA_TYPES,
-        )),
+        // A user who may not read the bucket's properties may still read its objects.
+        let asked = RpbGetBucketReq { bucket: bucket.clone(), r#type: bucket_type.clone() };
+        let datatype = match bucket_type {
+            Some(_) => {
+                client.call::<RpbGetBucketResp>(&asked).await.ok().and_then(|found| found.props.datatype)
+            }
+            None => None,
+        };
+        if datatype.as_deref() == Some(b"hll") {
+            let advice =
+                if is_riak { "add their elements again" } else { "`rondel backup create` backs them up" };
+            return Err(failure(
+                format!("{} holds HyperLogLogs, which show only an estimate", visible(&bucket)),
+                advice,
+            ));
+        }
+
+        let timeout_ms = self.connection.timeout_ms();
+        Ok(BucketSource {
+            bucket_type,
+            bucket,
+            has_crdts: datatype.is_some(),
+            is_riak,
+            r: self.r,
+            timeout_ms,
+        })
     }
 }
 
@@ -234,130 +326,6 @@ async fn count(options: &Options, bucket: &Bytes, progress: &Progress) -> Infall
         }
     }
     pending().await
-}
-
-/// Continues a scan in key order with one request per object, each of which can wait for the rate limit.
-async fn within_rate_limit(
-    options: &Options,
-    bucket: &Bytes,
-    walk: &BucketWalk,
-    writer: &mut RecordWriter<'_>,
-    answers: &Cell<u64>,
-) -> anyhow::Result<()> {
-    let mut keys = KeyWriter::new()?;
-    let mut remaining = walk.remaining_keys();
-    let listing = remaining.run(|part| {
-        answers.update(|count| count + 1);
-        part.iter().try_for_each(|found| keys.put(&found.key))
-    });
-    if !matches!(listing.await?, WalkOutcome::Whole) {
-        return one_by_one(options, bucket, walk, writer, answers).await;
-    }
-
-    let client = options.connection.busy_client(ATTEMPTS, options.concurrency.into())?;
-    let reads = stream::iter(keys.finish()?).map(|key| async {
-        let key = key.context("cannot read the keys from their temporary file")?;
-        let content = read(options, bucket, &client, &key).await?.content;
-        let object = ObjectNames { bucket: bucket.clone(), key };
-        let is_counter = content.is_empty()
-            && untyped_counter(&client, options.bucket_type.as_deref(), &object)
-                .await
-                .map_err(gave_up)?
-                .is_some();
-        anyhow::Ok((object.key, content, is_counter))
-    });
-
-    let mut objects = reads.buffered(usize::from(options.concurrency));
-    let mut previous = None;
-    while let Some((key, content, is_counter)) = objects.try_next().await? {
-        answers.update(|count| count + 1);
-        // A key with both an object and a counter is listed twice.
-        if is_counter || previous.as_ref() == Some(&key) {
-            writer.skip_counter();
-        } else {
-            writer.put(&key, &content)?;
-        }
-        previous = Some(key);
-    }
-    Ok(())
-}
-
-/// Lists the keys, and reads the objects that the scan has not delivered.
-async fn one_by_one(
-    options: &Options,
-    bucket: &Bytes,
-    walk: &BucketWalk,
-    writer: &mut RecordWriter<'_>,
-    answers: &Cell<u64>,
-) -> anyhow::Result<()> {
-    let client = options.connection.busy_client(ATTEMPTS, options.concurrency.into())?;
-    // Retries protect work that is done. Before the first object, an outage fails the export at once.
-    let lister = if walk.has_begun() { client.clone() } else { options.connection.client()? };
-    let keys = keys(options, bucket, &lister, answers).await?;
-    let left = keys.filter(|key| key.as_ref().map_or(true, |key| walk.is_left(key)));
-    let mut objects = stream::iter(left)
-        .map(|key| async {
-            let key = key.context("cannot read the keys from their temporary file")?;
-            let answer = read(options, bucket, &client, &key).await?;
-            anyhow::Ok((key, answer))
-        })
-        .buffer_unordered(usize::from(options.concurrency));
-    while let Some((key, answer)) = objects.try_next().await? {
-        answers.update(|count| count + 1);
-        writer.put(&key, &answer.content)?;
-    }
-    Ok(())
-}
-
-async fn keys(
-    options: &Options,
-    bucket: &Bytes,
-    client: &Client,
-    answers: &Cell<u64>,
-) -> anyhow::Result<impl Iterator<Item = io::Result<Bytes>> + use<>> {
-    let request = RpbListKeysReq {
-        bucket: bucket.clone(),
-        timeout: LISTING_MS,
-        r#type: bucket_type(options.bucket_type.as_ref()),
-    };
-    let mut keys = KeyWriter::new()?;
-    let listed = client.converse(async |connection, _| {
-        // A full local disk is not the server's fault, so do not retry.
-        if let Err(error) = keys.clear() {
-            return Ok(Err(error));
-        }
-        let mut listing = connection.list_keys(&request).await?;
-        while let Some(names) = listing.next().await? {
-            answers.update(|count| count + 1);
-            if let Err(error) = names.iter().try_for_each(|name| keys.put(name)) {
-                return Ok(Err(error));
-            }
-        }
-        Ok(Ok(()))
-    });
-    let kept = listed.await.map_err(gave_up).context("cannot list the keys")?;
-    kept.and_then(|()| keys.finish())
-        .context("cannot keep the keys in a temporary file")
-        .advise(|| "set TMPDIR to a directory with more free space".into())
-}
-
-async fn read(options: &Options, bucket: &Bytes, client: &Client, key: &Bytes) -> anyhow::Result<RpbGetResp> {
-    let request = RpbGetReq {
-        bucket: bucket.clone(),
-        key: key.clone(),
-        r#type: bucket_type(options.bucket_type.as_ref()),
-        r: options.r.map(QuorumArg::to_wire),
-        timeout: options.connection.timeout_ms(),
-        ..RpbGetReq::default()
-    };
-    client.call(&request).await.map_err(|gave_up| {
-        let name = visible(&[bucket, &b"/"[..], key].concat());
-        failure_of(
-            kind_of(&gave_up.cause),
-            format!("cannot read {name}: {}", gave_up.cause),
-            format!("{}; then run the export again", gave_up.cause.advice()),
-        )
-    })
 }
 
 #[cfg(test)]
@@ -398,10 +366,10 @@ mod tests {
         server.store("b", "two", &["2", "deux"]);
         server.store("other", "four", &["4"]);
         let all = [
-            r#"{"bucket":"b","key":"one","value":"1"}"#,
-            r#"{"bucket":"b","key":"three","value":"3"}"#,
-            r#"{"bucket":"b","key":"two","value":"2"}"#,
-            r#"{"bucket":"b","key":"two","value":"deux"}"#,
+            r#"{"bucket":"b","key":"one","value":"1","untyped":true}"#,
+            r#"{"bucket":"b","key":"three","value":"3","untyped":true}"#,
+            r#"{"bucket":"b","key":"two","value":"2","untyped":true}"#,
+            r#"{"bucket":"b","key":"two","value":"deux","untyped":true}"#,
         ];
         assert_eq!(export(&server), all, "one by one");
         server.stream_objects(10);
@@ -420,9 +388,9 @@ mod tests {
 
         let words = ["export", "b", "--hosts", &server.address(), "--unordered"];
         let options = CommandLine::parse_from(words).options;
-        let bucket = Bytes::from("b");
+        let output = Output::new(Format::Json);
         let mut out = Vec::new();
-        let exporting = super::export(&options, &bucket, &mut out, Output::new(Format::Json));
+        let exporting = super::export(&options, &mut out, output);
         rt::single_threaded().unwrap().block_on(exporting).unwrap();
 
         out.retain(u8::is_ascii_digit);

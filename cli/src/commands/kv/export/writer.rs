@@ -1,7 +1,7 @@
 //! Writes the objects of an export as JSON Lines or CSV, and counts them.
 
 use crate::{
-    commands::{kv::get::distinct, progress::Progress},
+    commands::{kv::source::values_by_age, progress::Progress},
     output::counted,
 };
 use bytes::Bytes;
@@ -20,12 +20,10 @@ pub(super) struct RecordFormat {
     pub(super) is_csv: bool,
 }
 
-/// What an export has written or left out.
+/// What an export has written.
 #[derive(Default)]
 pub(super) struct Totals {
     pub(super) objects: u64,
-    /// Counters of the default type, which have no record.
-    pub(super) counters: u64,
     lines: u64,
     base64_rows: u64,
     long_rows: u64,
@@ -53,19 +51,13 @@ impl<'a> RecordWriter<'a> {
     }
 
     pub(super) fn put(&mut self, key: &[u8], siblings: &[RpbContent]) -> io::Result<()> {
-        let mut contents = distinct(siblings);
-        contents.retain(|content| content.deleted != Some(true));
         // An import writes the records of a key in order, so the newest value must come last.
-        contents.iter().rev().try_for_each(|content| self.write(key, content))?;
+        let contents = values_by_age(siblings);
+        contents.iter().try_for_each(|content| self.write(key, content))?;
         self.totals.objects += u64::from(!contents.is_empty());
         self.totals.lines += contents.len() as u64;
         self.progress.set(self.totals.objects, self.totals.objects);
         Ok(())
-    }
-
-    /// Counts a counter that the export leaves out.
-    pub(super) fn skip_counter(&mut self) {
-        self.totals.counters += 1;
     }
 
     pub(super) fn finish(mut self) -> io::Result<Totals> {

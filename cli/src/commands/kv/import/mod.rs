@@ -33,7 +33,7 @@ use mismatches::{Mismatch, Mismatches};
 use reading::QueuedRecord;
 use report::{Failures, ImportReport};
 use rondel_client::Error;
-use rondel_import::{Encoding, FieldNames, Item, Row, TypeInference};
+use rondel_import::{CrdtValue, Encoding, FieldNames, Item, Row, TypeInference};
 use rondel_proto::riak::{
     QuorumArg,
     messages::{RpbContent, RpbPutReq},
@@ -82,7 +82,7 @@ pub(crate) struct Options {
     /// The encoding of a file that is neither UTF-8 nor UTF-16, such as windows-1252
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     encoding: Option<&'static Encoding>,
-    /// Replace existing values instead of adding siblings, except in a consistent bucket. With --verify, only the last record of a key must match
+    /// Replace existing values instead of adding siblings or keeping CRDTs, except in a consistent bucket. With --verify, only the last record of a key must match
     #[arg(long)]
     replace: bool,
     /// Time to live of every record, overriding its expires_at_ms: seconds, or a duration such as 12h or 30d
@@ -424,7 +424,11 @@ impl Import<'_> {
     async fn import(&self, writer: &Writer, bucket: Bytes, item: &Item) -> Result<Outcome, ImportFailure> {
         let put = self.put(bucket, item);
         let (r, replace) = (self.options.r.map(QuorumArg::to_wire), self.options.replace);
-        let done = if self.options.verify {
+        let crdt = CrdtValue::of_content(&item.content)
+            .map_err(|error| ImportFailure::Record(errors::describe(&error)))?;
+        let done = if let Some(value) = crdt {
+            writer.assign(&put, &value, self.options).await
+        } else if self.options.verify {
             let found = writer.read(write::read_of(&put, r)).await;
             found.map(|found| write::compare(&put, &found.content).map(Outcome::Stored))
         } else {

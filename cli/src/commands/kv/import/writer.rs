@@ -2,14 +2,17 @@
 //! continues on a connection of its own.
 
 use super::{
+    Options,
     batches::Batches,
     write::{self, Outcome},
 };
-use crate::commands::kv::{get::distinct, token_of};
+use crate::commands::kv::{crdt, get::distinct, token_of};
 use bytes::Bytes;
-use rondel_client::{Client, Error, RetryPolicy};
-use rondel_proto::riak::messages::{
-    RpbGetBucketReq, RpbGetBucketResp, RpbGetReq, RpbGetResp, RpbPutReq, RpbPutResp,
+use rondel_client::{Client, Connection, Error, RetryPolicy};
+use rondel_import::CrdtValue;
+use rondel_proto::riak::{
+    QuorumArg,
+    messages::{DtFetchReq, RpbGetBucketReq, RpbGetBucketResp, RpbGetReq, RpbGetResp, RpbPutReq, RpbPutResp},
 };
 use std::{cell::Cell, collections::BTreeMap, convert::Infallible};
 use tokio::sync::{Mutex, Semaphore};
@@ -93,6 +96,40 @@ impl Writer {
             self.has_given_up.set(true);
         }
         outcome
+    }
+
+    /// Writes or verifies the record of a CRDT. The inner error says how the stored value differs.
+    pub(super) async fn assign(
+        &self,
+        put: &RpbPutReq,
+        value: &CrdtValue,
+        options: &Options,
+    ) -> Result<Result<Outcome, String>, Error> {
+        let RpbGetReq { bucket, key, r#type, r, timeout, .. } =
+            write::read_of(put, options.r.map(QuorumArg::to_wire));
+        let name = String::from_utf8_lossy(&key).into_owned();
+        let r#type = r#type.unwrap_or(Bytes::from_static(rondel_kv::DEFAULT_TYPE));
+        let fetch = DtFetchReq { bucket, key, r#type, r, timeout, ..DtFetchReq::default() };
+
+        let _connection = self.connections.acquire().await;
+        if options.verify {
+            return Ok(match CrdtValue::fetched(self.later.call(&fetch).await?) {
+                Some(held) if held == *value => Ok(Outcome::Stored(1)),
+                Some(_) => Err(format!("`{name}` has another value")),
+                None => Err(format!("`{name}` is not found")),
+            });
+        }
+
+        let write = async |connection: &mut Connection, attempt| {
+            crdt::assign(connection, &fetch, (value, options.replace), (attempt, put.w)).await
+        };
+        let is_kept =
+            self.later.converse(write).await?.is_some_and(|held| held != *value && !options.replace);
+        Ok(if is_kept {
+            Err(format!("`{name}` has another value; --replace overwrites it"))
+        } else {
+            Ok(Outcome::Stored(1))
+        })
     }
 
     /// Writes a record once. Returns the number of distinct values of its key, or `None` if only a read can tell.
