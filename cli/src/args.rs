@@ -6,7 +6,7 @@ use crate::{
         link, lock, log, manual, mapreduce, new, profile, quota, repair, s3, search, security, shell,
         staleness, start, status, store, support_bundle, top, transfers, usage,
     },
-    examples, help,
+    examples, help, leading_flags,
     output::Format,
     targets::CommandEffect,
 };
@@ -30,6 +30,9 @@ pub(crate) struct Arguments {
     pub(crate) command: Command,
     #[arg(skip)]
     pub(crate) effect: CommandEffect,
+    /// The `--type` of the command.
+    #[arg(skip)]
+    pub(crate) bucket_type: Option<String>,
 }
 
 fn parse_yes(text: &str) -> Result<bool, &'static str> {
@@ -40,13 +43,14 @@ fn parse_yes(text: &str) -> Result<bool, &'static str> {
     }
 }
 
-const AFTER_HELP: &str = "Environment: RONDEL_URL names nodes by their URLs, and RONDEL_PROFILE a profile. \
+const AFTER_HELP: &str = "To name a cluster, give --url, --profile or --dir before or after the command. \
+    Without them, commands use the cluster of `rondel dev` in this directory.\n\nEnvironment: RONDEL_URL names nodes by their URLs, and RONDEL_PROFILE a profile. \
     RONDEL_USER is the user to authenticate as, with the password in \
     RONDEL_PASSWORD or in the file that RONDEL_PASSWORD_FILE names. RONDEL_CERTIFICATE names a PEM file with a \
     client certificate and its key, to use instead of a password. RONDEL_CA names a PEM file with the CA \
     certificates that verify the servers, and enables TLS. RONDEL_ADMIN_TIMEOUT_S is the timeout of an admin \
     request, in seconds.\n\nExit codes: 0 success, 1 failure, 2 invalid command line, 3 the object has \
-    siblings, 4 not found, 5 no node answers or too few nodes are up, 6 conflict in a consistent bucket, \
+    siblings, 4 not found, 5 no node answers or too few nodes are up, 6 a condition of a write is false, \
     7 the feed has expired, 130 an import, an export or the wait for a lock was interrupted by Ctrl-C";
 
 /// What to do.
@@ -160,9 +164,13 @@ pub(crate) fn parse(
     words: impl IntoIterator<Item = impl Clone + Into<OsString>>,
 ) -> Result<Arguments, clap::Error> {
     let mut command = without_empty(command(), &|name| std::env::var_os(name));
+    let words = leading_flags::move_behind_command(&command, words.into_iter().map(Into::into).collect());
     let matches = command.try_get_matches_from_mut(words)?;
     let arguments = Arguments::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
-    Ok(Arguments { effect: CommandEffect::of(&matches), ..arguments })
+
+    let innermost = std::iter::successors(Some(&matches), |outer| Some(outer.subcommand()?.1)).last();
+    let bucket_type = innermost.and_then(|flags| flags.try_get_one::<String>("bucket_type").ok()?).cloned();
+    Ok(Arguments { effect: CommandEffect::of(&matches), bucket_type, ..arguments })
 }
 
 /// Ignores empty environment variables, as in `RONDEL_FORMAT= rondel status` or in a compose file. Clap would report a

@@ -1,11 +1,13 @@
 //! Collects the layers of a node's configuration from the file, the environment and the flags.
 
+use crate::input;
 use anyhow::Context;
 use clap::Args;
 use rondel_node::config::Layers;
 use std::{
-    env,
+    env, io,
     path::{Path, PathBuf},
+    sync::OnceLock,
 };
 
 /// The flags that every command with a configuration takes.
@@ -40,6 +42,14 @@ pub(crate) fn read(flags: &Flags) -> anyhow::Result<Layers> {
 }
 
 fn read_file(path: &Path) -> anyhow::Result<String> {
+    // Standard input can be read only once.
+    static PIPED: OnceLock<String> = OnceLock::new();
+    if input::is_standard_stream(path) {
+        let text = io::read_to_string(rondel_import::decode_text(io::stdin())?)
+            .context("cannot read the configuration")?;
+        return Ok(PIPED.get_or_init(|| text).clone());
+    }
+
     rondel_import::read_text(path)
         .with_context(|| format!("cannot read the configuration file {}", path.display()))
 }

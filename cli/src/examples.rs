@@ -65,11 +65,15 @@ rondel repair now
 rondel repair set-aside --restore
 rondel repair salvage /var/lib/rondel/old-node1
 rondel kv get greetings hello
+rondel kv get users ann bob
 rondel kv get photos cat.jpg --output cat.jpg
 rondel kv set greetings hello 'Hello, ring'
 rondel kv set cities ghent '{"country":"BE"}' --content-type application/json
+rondel kv set names ann taken --if-absent --type strong
+rondel kv set photos cat.jpg --file - < cat.jpg
 rondel kv put greetings hello 'Hello, ring'
 rondel kv delete greetings hello
+rondel kv delete users ann bob
 rondel kv add stock lamp -1 --min 0 --type strong
 rondel kv add requests ann --max 100 --ttl 60 --type strong
 rondel kv transact transfer.json
@@ -88,8 +92,10 @@ rondel kv range users --prefix b --reverse --limit 20 --values
 rondel kv range users --index born_int --gte 1980 --count
 rondel kv query users born_int 1980 1999
 rondel kv import cities.csv --bucket cities
+rondel kv import shops.csv --bucket shops --key-column id --types auto --index city
 rondel kv import cities.jsonl --into cities-copy --ttl 30d
 rondel kv export cities --output cities.jsonl
+rondel kv export shops --rows --output shops.csv
 rondel kv export cities --csv > cities.csv
 rondel kv migrate --from riak1:8087 --type maps,sessions --dry-run
 rondel feed create mail orders
@@ -161,6 +167,16 @@ rondel dt map update games chess ada_counter=+30 rounds_set=+first
 rondel dt map remove games chess ada_counter
 rondel dt hll get viewers chess
 rondel dt hll add viewers chess ada bob
+rondel dt counter list clicks
+rondel dt counter delete clicks home
+rondel dt set list shop
+rondel dt set delete shop ada
+rondel dt gset list visits
+rondel dt gset delete visits monday
+rondel dt map list games
+rondel dt map delete games chess
+rondel dt hll list viewers
+rondel dt hll delete viewers chess
 rondel bucket show carts
 rondel bucket set sessions ttl=30d allow_mult=false
 rondel bucket reset sessions

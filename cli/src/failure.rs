@@ -1,5 +1,6 @@
 //! Command errors: an error chain, a kind that determines the exit code, and optional advice for the user.
 
+use rondel_client::ErrorCode;
 use serde::{Deserialize, Serialize};
 use std::{error::Error, fmt};
 
@@ -56,6 +57,8 @@ struct AdvisedError {
     cause: anyhow::Error,
     /// The Protocol Buffers address of a node that has answered that it can't serve the request now.
     refused_by: Option<String>,
+    /// The code of a server's refusal.
+    code: Option<ErrorCode>,
 }
 
 impl fmt::Display for AdvisedError {
@@ -85,7 +88,7 @@ impl<T, E: Into<anyhow::Error>> Advise<T> for Result<T, E> {
 /// Adds advice to an error, which keeps its message and kind.
 pub(crate) fn with_advice(cause: anyhow::Error, advice: String) -> anyhow::Error {
     let refused_by = refused_by(&cause).map(str::to_owned);
-    AdvisedError { kind: kind(&cause), advice, cause, refused_by }.into()
+    AdvisedError { kind: kind(&cause), advice, code: error_code(&cause), cause, refused_by }.into()
 }
 
 /// An error made of a message and advice.
@@ -96,13 +99,30 @@ pub(crate) fn failure(message: impl fmt::Display, advice: impl Into<String>) -> 
 /// Like `failure`, with a specific kind.
 pub(crate) fn failure_of(kind: Kind, message: impl fmt::Display, advice: impl Into<String>) -> anyhow::Error {
     let cause = anyhow::Error::msg(message.to_string());
-    AdvisedError { kind, advice: advice.into(), cause, refused_by: None }.into()
+    AdvisedError { kind, advice: advice.into(), cause, refused_by: None, code: None }.into()
 }
 
 /// The failure of a request that the node at `host` can't serve now.
 pub(crate) fn unavailable_at(host: String, message: String, advice: impl Into<String>) -> anyhow::Error {
     let cause = anyhow::Error::msg(message);
-    AdvisedError { kind: Kind::Unavailable, advice: advice.into(), cause, refused_by: Some(host) }.into()
+    AdvisedError { kind: Kind::Unavailable, advice: advice.into(), cause, refused_by: Some(host), code: None }
+        .into()
+}
+
+/// Like [`failure_of`], for the error of a request.
+pub(crate) fn failed_request(
+    kind: Kind,
+    code: Option<ErrorCode>,
+    message: String,
+    advice: &str,
+) -> anyhow::Error {
+    let cause = anyhow::Error::msg(message);
+    AdvisedError { kind, advice: advice.into(), cause, refused_by: None, code }.into()
+}
+
+/// Returns the code of an error from [`failed_request`].
+pub(crate) fn error_code(error: &anyhow::Error) -> Option<ErrorCode> {
+    advised(error)?.code
 }
 
 /// Returns the host of an error from [`unavailable_at`].

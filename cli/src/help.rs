@@ -15,6 +15,22 @@ pub(crate) const OUTPUT_OPTIONS: &str = "Output options";
 /// Longer lines are hard to read, however wide the terminal is.
 pub(crate) const COLUMNS_MAX: usize = 110;
 
+/// What most users need, as operands and what they do.
+const EVERYDAY_COMMANDS: [(&str, &str); 12] = [
+    ("dev", "Run a local cluster, which the other commands then use"),
+    ("kv set BUCKET KEY VALUE", "Write a value. Every key is in a bucket, which needs no setup"),
+    ("kv get BUCKET KEY...", "Read values"),
+    ("kv delete BUCKET KEY...", "Delete values"),
+    ("kv list [BUCKET]", "List keys, or buckets"),
+    ("kv ttl BUCKET KEY [TIME]", "Show or set when a value expires"),
+    ("dt counter add BUCKET KEY [N]", "Count. `get` reads a counter, a set or a map"),
+    ("dt set add BUCKET KEY ELEMENT...", "Add to a set"),
+    ("dt map update BUCKET KEY FIELD=CHANGE...", "Change fields, such as name_register=Ann"),
+    ("kv import FILE --bucket BUCKET", "Load CSV or JSON; --key-column names the keys"),
+    ("kv export BUCKET --output FILE", "Save a bucket; --rows saves it as a table"),
+    ("status", "Show the cluster's nodes and health"),
+];
+
 /// Top-level commands that the help lists together.
 pub(crate) struct CommandGroup {
     pub(crate) heading: &'static str,
@@ -85,8 +101,10 @@ pub(crate) fn group_commands(mut root: Command) -> Command {
 
     let groups = GROUPS.map(|group| group.render(&root)).join("\n");
     let style = *root.get_styles().get_header();
+    let everyday =
+        String::from_iter(EVERYDAY_COMMANDS.map(|(command, about)| format!("  {command:40}  {about}\n")));
     root.help_template(format!(
-        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{groups}\n\
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{style}Everyday commands:{style:#}\n{everyday}\n{groups}\n\
          {style}Options:{style:#}\n{{options}}{{after-help}}"
     ))
 }
@@ -148,7 +166,7 @@ mod tests {
 
     #[test]
     fn the_main_help_lists_each_command_under_its_heading() {
-        let mut parts = vec!["Usage: rondel".to_owned()];
+        let mut parts = ["Usage: rondel", "Everyday commands:", "kv get BUCKET"].map(str::to_owned).to_vec();
         for group in GROUPS {
             parts.push(format!("\n\n{}:", group.heading));
             parts.extend(group.commands.iter().map(|name| format!("\n  {name}")));

@@ -51,15 +51,20 @@ pub(crate) fn pass_on_terminal(command: &mut Command, output: Output) {
 /// `rondel shell` sets this to its process id for the commands that a person has typed at its prompt.
 const TYPED_AT_VARIABLE: &str = "RONDEL_SHELL_PID";
 
+/// Whether a person has typed this command at the prompt of `rondel shell`.
+pub(crate) fn is_typed_at_rondel_shell() -> bool {
+    env::var(TYPED_AT_VARIABLE).is_ok_and(|pid| pid == getppid().to_string())
+}
+
 /// Whether this command runs in the foreground of a terminal, and comes from the prompt of a shell.
 fn is_typed() -> bool {
     let is_in_foreground = tcgetpgrp(io::stdin()) == Ok(getpgrp()) && io::stderr().is_terminal();
     // A terminal that `ssh -tt` or `script` feeds from a pipe has no window.
     let has_window = Term::stderr().size_checked().is_some();
-    let is_typed_at_rondel = env::var(TYPED_AT_VARIABLE).is_ok_and(|pid| pid == getppid().to_string());
     // A shell's job leads a process group, in the shell's session.
     let is_job = getpgrp() == getpid() && getsid(None) != Ok(getpid());
-    let is_from_prompt = is_typed_at_rondel || is_job && is_child_of_interactive_shell().unwrap_or(false);
+    let is_from_prompt =
+        is_typed_at_rondel_shell() || is_job && is_child_of_interactive_shell().unwrap_or(false);
 
     is_in_foreground && has_window && is_from_prompt
 }

@@ -17,7 +17,10 @@ mod failure;
 mod glibc;
 mod guesses;
 mod help;
+mod input;
 mod irreversible;
+mod leading_flags;
+mod lines;
 mod logging;
 mod member_faults;
 mod memory;
@@ -56,6 +59,9 @@ fn main() -> ExitCode {
         // Help and version output count as success, even if standard output is closed.
         Err(help) => {
             let _ = help.print();
+            if let Some(warning) = guesses::of_short_help(&words) {
+                Output::new(format_of(&words)).warn(warning);
+            }
             return ExitCode::SUCCESS;
         }
     };
@@ -71,6 +77,7 @@ fn main() -> ExitCode {
             Some(ChildExit(code)) => ExitCode::from(*code),
             None => {
                 let error = member_faults::explain(error);
+                let error = commands::standard_types::explain(error, arguments.bucket_type.as_deref());
                 if can_report {
                     output.error(&error);
                 }

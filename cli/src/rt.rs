@@ -58,6 +58,16 @@ pub(crate) fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Re
     thread::Builder::new().name(name.to_owned()).spawn(work)
 }
 
+/// Runs `work` to its end on a new thread. The caller may be inside a runtime, which cannot block on another one.
+pub(crate) fn block_on_thread<T: Send + 'static>(
+    name: &str,
+    work: impl AsyncFnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
+    let (sender, receiver) = std::sync::mpsc::channel();
+    thread(name, move || _ = sender.send(single_threaded().map(|runtime| runtime.block_on(work()))))?;
+    receiver.recv().map_err(io::Error::other)?
+}
+
 /// Creates a current-thread runtime, which spares client commands cross-thread wakeups.
 ///
 /// # Errors

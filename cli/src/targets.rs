@@ -6,10 +6,12 @@
 mod addresses;
 mod discovery;
 mod effect;
+mod health;
 mod probe;
 mod source;
 
 pub(crate) use addresses::Addresses;
+pub(crate) use discovery::Location;
 pub(crate) use effect::CommandEffect;
 
 use crate::{
@@ -20,6 +22,7 @@ use crate::{
     failure::{Kind, failure, failure_of},
     help::CONNECTION_OPTIONS,
     output::Output,
+    rt,
 };
 use addresses::Listener;
 use clap::{Args, builder::NonEmptyStringValueParser};
@@ -58,6 +61,8 @@ pub(crate) struct PbHosts {
     cluster: ClusterFlags,
     #[arg(skip)]
     resolved: OnceLock<Vec<String>>,
+    #[arg(skip)]
+    answering: OnceLock<Vec<String>>,
 }
 
 /// Flags that name an admin listener.
@@ -119,6 +124,42 @@ impl PbHosts {
         )
     }
 
+    /// As [`resolve_beside`](Self::resolve_beside), without the servers that are frozen now.
+    pub(crate) fn answering(&self, admin: &[String]) -> anyhow::Result<Vec<String>> {
+        let hosts = self.resolve_beside(admin)?;
+        Ok(self.answering.get_or_init(|| health::without_silent(Listener::Pb, hosts)).clone())
+    }
+
+    /// Whether the servers are those of a cluster of `rondel dev`.
+    pub(crate) fn is_local_cluster(&self) -> bool {
+        let is_named = self
+            .cluster
+            .addresses(self.cluster.source(Listener::Pb, &self.hosts, &[]))
+            .is_ok_and(|it| it.is_some());
+        !is_named && read_cluster_file(self.cluster.local_dir()).is_ok_and(|cluster| cluster.is_some())
+    }
+
+    /// Asks a server for its admin listener. Returns none that is a guess, and prints nothing.
+    pub(crate) async fn admin_beside(&self) -> Option<String> {
+        let location = self.beside(Listener::Admin).await?;
+        location.warning.is_none().then_some(location.address)
+    }
+
+    /// Asks a server for its HTTP listener, and prints nothing.
+    pub(crate) async fn http_beside(&self) -> Option<Location> {
+        self.beside(Listener::Http).await
+    }
+
+    async fn beside(&self, wanted: Listener) -> Option<Location> {
+        let timeout = admin_client::timeout().ok()?;
+        for host in self.resolve().ok()? {
+            if let Ok(Some(location)) = rt::timeout(timeout, discovery::beside(wanted, &host)).await {
+                return Some(location);
+            }
+        }
+        None
+    }
+
     /// Returns the HTTP listeners of the same cluster.
     pub(crate) fn http_hosts(&self, admin: &[String]) -> HttpHosts {
         HttpHosts { hosts: self.hosts.clone(), admin: admin.to_vec(), cluster: self.cluster.clone() }
@@ -158,6 +199,11 @@ impl AdminHosts {
         // Check the environment now, or an invalid variable would make every node look unreachable.
         admin_client::from_environment()?;
         Ok(hosts)
+    }
+
+    /// As [`resolve`](Self::resolve), without the listeners that are frozen now.
+    pub(crate) fn answering(&self) -> anyhow::Result<Vec<String>> {
+        Ok(health::without_silent(Listener::Admin, self.resolve()?))
     }
 
     /// The nodes of the local cluster that do not run, unless another cluster was named.
@@ -222,7 +268,9 @@ impl ClusterFlags {
             warn(format!("{PROFILE_VARIABLE} is ignored, because a flag or a variable gives an address"));
         }
         let is_default = source == Source::Default;
-        let Some(addresses) = self.addresses(source)? else { return self.local_listeners(wanted) };
+        let Some(addresses) = self.addresses(source)? else {
+            return Ok(health::silent_last(wanted, self.local_listeners(wanted)?));
+        };
 
         let addresses = addresses.narrowed(wanted);
         let credentials = credentials::settings();
@@ -233,7 +281,7 @@ impl ClusterFlags {
 
         let hosts = match normalized.of(wanted) {
             [] => discovery::discover(wanted, &normalized)?,
-            named => named.to_vec(),
+            named => health::silent_last(wanted, named.to_vec()),
         };
 
         let expects_tls = addresses.url.iter().any(|url| url.starts_with("https://"));
@@ -287,6 +335,11 @@ fn address_of(node: &ClusterFileNode, listener: Listener) -> Option<String> {
         Listener::Http => node.http.clone(),
         Listener::Admin => Some(node.admin.clone()),
     }
+}
+
+/// Whether a command falls back to this address if nothing names a cluster.
+pub(crate) fn is_default_server(address: &str) -> bool {
+    address == format!("127.0.0.1:{}", Listener::Pb.default_port())
 }
 
 /// Returns the output in the format that the command line asks for.

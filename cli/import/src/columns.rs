@@ -31,6 +31,10 @@ pub(crate) const FIELDS: [&str; 11] = [
 /// The column in which a CSV export lists the escaped cells of each row, such as `key:text value:base64`.
 pub(crate) const ESCAPES: &str = "rondel_escapes";
 
+/// The last column of a table of rows, if it lists the cells that have got an apostrophe against a spreadsheet's formulas.
+/// They count from 1.
+pub const APOSTROPHES_COLUMN: &str = "rondel_apostrophes";
+
 /// The header of a table.
 pub(crate) struct Columns {
     names: Vec<String>,
@@ -92,7 +96,9 @@ impl Columns {
     /// Returns the object that a row describes. Empty cells at the end of the row may be missing.
     pub(crate) fn item(&self, row: &[Vec<u8>]) -> Result<Item, RecordError> {
         let cells = row.iter().map(|cell| std::str::from_utf8(cell)).collect::<Result<Vec<_>, _>>();
-        let cells = cells.map_err(|_| RecordError::NotUtf8)?;
+        let mut cells = cells.map_err(|_| RecordError::NotUtf8)?;
+        self.remove_apostrophes(&mut cells);
+
         let nameless = cells
             .iter()
             .enumerate()
@@ -106,9 +112,21 @@ impl Columns {
         }
     }
 
+    fn remove_apostrophes(&self, cells: &mut [&str]) {
+        let position = self.names.len().checked_sub(1).filter(|last| self.names[*last] == APOSTROPHES_COLUMN);
+        let listed = position.and_then(|at| cells.get(at).copied()).unwrap_or_default();
+        for at in listed.split_whitespace().filter_map(|number| number.parse::<usize>().ok()?.checked_sub(1))
+        {
+            if let Some(cell) = cells.get_mut(at) {
+                *cell = cell.strip_prefix('\'').unwrap_or(cell);
+            }
+        }
+    }
+
     fn object(&self, cells: &[&str], key: usize) -> Result<Item, RecordError> {
         let cell = |at: usize| cells.get(at).copied().unwrap_or_default();
-        let named = self.names.iter().enumerate().filter(|(_, name)| !name.is_empty());
+        let named =
+            self.names.iter().enumerate().filter(|(_, name)| !name.is_empty() && *name != APOSTROPHES_COLUMN);
         let object: Map<_, _> = named.map(|(at, name)| (name.clone(), Value::from(cell(at)))).collect();
         let content = RpbContent {
             value: Bytes::from(serde_json::to_vec(&object)?),
@@ -120,7 +138,7 @@ impl Columns {
 }
 
 fn known_column(name: &str) -> Option<&'static str> {
-    FIELDS.into_iter().chain([ESCAPES]).find(|field| field.eq_ignore_ascii_case(name))
+    FIELDS.into_iter().chain([ESCAPES, APOSTROPHES_COLUMN]).find(|field| field.eq_ignore_ascii_case(name))
 }
 
 /// A row whose columns are the fields of a record.

@@ -28,7 +28,16 @@ pub struct CsvCaveats {
 /// # Errors
 /// `out` fails.
 pub fn write_csv_header(out: &mut impl Write) -> io::Result<()> {
-    writeln!(out, "\u{feff}{},{ESCAPES}", FIELDS.join(","))
+    write_table_header(out, b',')
+}
+
+/// As [`write_csv_header`], with a comma, a semicolon or a tab as the delimiter.
+///
+/// # Errors
+/// `out` fails.
+pub fn write_table_header(out: &mut impl Write, delimiter: u8) -> io::Result<()> {
+    let delimiter = char::from(delimiter).to_string();
+    writeln!(out, "\u{feff}{}{delimiter}{ESCAPES}", FIELDS.join(&delimiter))
 }
 
 /// Writes one value of a key as a row. `bucket_type` is `None` for the default type.
@@ -42,6 +51,22 @@ pub fn write_csv_row(
     key: &[u8],
     content: &RpbContent,
 ) -> io::Result<CsvCaveats> {
+    write_table_row(out, b',', bucket_type, bucket, key, content)
+}
+
+/// As [`write_csv_row`], with the delimiter of [`write_table_header`].
+///
+/// # Errors
+/// `out` fails.
+pub fn write_table_row(
+    out: &mut impl Write,
+    delimiter: u8,
+    bucket_type: Option<&str>,
+    bucket: &[u8],
+    key: &[u8],
+    content: &RpbContent,
+) -> io::Result<CsvCaveats> {
+    let delimiter = char::from(delimiter);
     let expires_at_ms = content.expires_at_ms.map(|at| at.to_string());
     let metadata = json_unless(content.usermeta.is_empty(), &Pairs(content.usermeta.clone()))?;
     let indexes = json_unless(content.indexes.is_empty(), &Pairs(content.indexes.clone()))?;
@@ -68,8 +93,8 @@ pub fn write_csv_row(
         escapes.extend(escape.map(|escape| format!("{column}:{}", escape.name())));
         // Spreadsheets may also split at semicolons and tabs, which would let a formula begin inside a cell.
         match cell.contains([',', ';', '\t', '"', '\r', '\n']) {
-            true => write!(out, "\"{}\",", cell.replace('"', "\"\""))?,
-            false => write!(out, "{cell},")?,
+            true => write!(out, "\"{}\"{delimiter}", cell.replace('"', "\"\""))?,
+            false => write!(out, "{cell}{delimiter}")?,
         }
     }
     writeln!(out, "{}", escapes.join(" "))?;

@@ -34,12 +34,16 @@ mod table;
 mod tests;
 mod types;
 
+pub use columns::APOSTROPHES_COLUMN;
 pub use crdt::{CrdtFields, CrdtValue};
-pub use csv_export::{CsvCaveats, SPREADSHEET_CELL_CHARS_MAX, write_csv_header, write_csv_row};
+pub use csv_export::{
+    CsvCaveats, SPREADSHEET_CELL_CHARS_MAX, write_csv_header, write_csv_row, write_table_header,
+    write_table_row,
+};
 pub use encoding::{decode_text, read_text};
 pub use encoding_rs::Encoding;
 pub use error::{FieldNames, QuoteError, ReadError, RecordError};
 pub use file::ForeignFormat;
-pub use record::{Item, Pairs, Record, Text, text_or_base64};
+pub use record::{Item, Pairs, Record, Text, json_value, text_or_base64};
 pub use rows::{ReadOptions, Row, open_text, read, read_lines};
-pub use types::{ColumnType, InferredType, TypeInference, convert_row};
+pub use types::{ColumnType, InferredType, TypeInference, convert_row, row_fields};

@@ -201,6 +201,9 @@ impl Report for BucketReport<'_> {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         match &self.outcome {
             Outcome::Props(props) => {
+                // Riak's limits of vector clocks have no effect, so they come last.
+                let mut props = Vec::from_iter(props);
+                props.sort_by_key(|(name, _)| name.ends_with("_vclock"));
                 props.iter().try_for_each(|(name, value)| writeln!(out, "{}: {value}", one_line(name)))
             }
             Outcome::Done(done) => writeln!(out, "{} {done}", one_line(self.bucket)),

@@ -21,7 +21,6 @@ use rondel_mapreduce::{SCRIPT_BUCKET, ScriptName};
 use rondel_script::{CODE_BYTES_MAX, Engine, Function, Request};
 use serde::Serialize;
 use std::{
-    fs::File,
     io::{self, BufRead as _, BufReader, Read, Write},
     path::{Path, PathBuf},
     time::Duration,
@@ -115,7 +114,7 @@ fn compiled(path: &Path) -> anyhow::Result<Vec<u8>> {
 
 /// Reads a WebAssembly module as it is, and JavaScript as UTF-8. It stops one byte beyond the size limit.
 fn read_code(path: &Path) -> io::Result<Vec<u8>> {
-    let mut file = BufReader::new(File::open(path)?);
+    let mut file = BufReader::new(crate::input::open(path)?);
     let reader: Box<dyn Read> = match file.fill_buf()?.starts_with(WASM_MAGIC) {
         true => Box::new(file),
         false => Box::new(rondel_import::decode_text(file)?),

@@ -32,6 +32,7 @@ pub(crate) mod search;
 pub(crate) mod security;
 pub(crate) mod shell;
 pub(crate) mod staleness;
+pub(crate) mod standard_types;
 pub(crate) mod start;
 pub(crate) mod status;
 pub(crate) mod store;

@@ -9,7 +9,7 @@ use crate::{
     targets::AdminHosts,
 };
 use clap::Args;
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use rondel_admin::api::status::{Health, Status};
 use std::{
     io::{self, Write},
@@ -23,6 +23,9 @@ const PATH_OF_ALL: &str = "/v1/status?of=all";
 const HEALTH_PATH: &str = "/health";
 /// Timeout per node, so that a hung node does not delay the rest.
 pub(super) const STATUS_WITHIN: Duration = Duration::from_secs(2);
+
+/// How much longer a node may take that the cluster has marked down. It may only be cut off from the others.
+const DOWN_NODE_WAIT: Duration = Duration::from_millis(400);
 
 /// Whom to ask for what.
 #[derive(Args, Debug)]
@@ -77,7 +80,7 @@ pub(super) async fn status_of(hosts: &AdminHosts) -> anyhow::Result<Status> {
 /// Combines the first ready node's view with each queried node's own status. Gossip lags by a second or two, and "no
 /// hints" must be accurate.
 async fn status(hosts: &[String]) -> anyhow::Result<Status> {
-    let answers = join_all(hosts.iter().map(|host| async move {
+    let ask = async |host: &String| {
         let answer = admin_client::get_within(host, PATH, STATUS_WITHIN).await?;
         match answer.refusal() {
             Some(refusal) if matches!(answer.status.as_u16(), 401 | 403) => {
@@ -86,9 +89,22 @@ async fn status(hosts: &[String]) -> anyhow::Result<Status> {
             Some(refusal) => Err(anyhow::anyhow!("{host}: {refusal}")),
             None => admin_client::decode::<Status>(&answer, host, PATH),
         }
-    }));
+    };
+    let mut pending = FuturesUnordered::from_iter(
+        hosts.iter().enumerate().map(async |(index, host)| (index, ask(host).await)),
+    );
+    let mut answers =
+        Vec::from_iter(hosts.iter().map(|host| Err(anyhow::anyhow!("{host} did not answer in time"))));
+    let mut limit = Duration::MAX;
+    while let Ok(Some((index, answer))) = rt::timeout(limit, pending.next()).await {
+        answers[index] = answer;
+        if are_others_down(&answers) {
+            limit = DOWN_NODE_WAIT;
+        }
+    }
+
     let (mut statuses, mut problems) = (Vec::new(), Vec::new());
-    for (host, answer) in hosts.iter().zip(answers.await) {
+    for (host, answer) in hosts.iter().zip(answers) {
         match answer {
             Ok(status) => statuses.push((host, status)),
             Err(error) => problems.push(error),
@@ -116,6 +132,15 @@ async fn status(hosts: &[String]) -> anyhow::Result<Status> {
     }
     base.unanswered = problems.iter().map(message).collect();
     Ok(base)
+}
+
+/// Whether some members are marked down, and all others have answered.
+fn are_others_down(answers: &[anyhow::Result<Status>]) -> bool {
+    let statuses = Vec::from_iter(answers.iter().flatten());
+    let Some(first) = statuses.first() else { return false };
+    let has_answered = |name: &str| statuses.iter().any(|status| status.node.name == name);
+    let absent = Vec::from_iter(first.members.iter().filter(|member| !has_answered(&member.name)));
+    !absent.is_empty() && absent.iter().all(|member| member.down_ms.is_some())
 }
 
 /// Returns the first host that answers, and its health.

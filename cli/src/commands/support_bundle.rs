@@ -56,7 +56,10 @@ async fn collect(hosts: &AdminHosts) -> anyhow::Result<Bundle> {
         bundle.add(name, report);
     }
 
-    let addresses = hosts.resolve()?;
+    let addresses = hosts.answering()?;
+    for host in hosts.resolve()?.iter().filter(|host| !addresses.contains(host)) {
+        bundle.add(&format!("metrics/{host}"), Err(anyhow::anyhow!("{host} did not answer in time")));
+    }
     for (host, report) in join_all(addresses.iter().map(async |host| (host, metrics(host).await))).await {
         bundle.add(&format!("metrics/{host}"), report);
     }

@@ -24,6 +24,11 @@ pub(super) fn seconds(text: &str) -> Result<u64, String> {
 }
 
 fn seconds_of_term(text: &str) -> Result<u64, String> {
+    let years = text.strip_suffix('y').and_then(|count| count.parse::<u32>().ok());
+    if let Some(years) = years {
+        return seconds_of_term(&format!("{}d", u64::from(years) * 365));
+    }
+
     let mut change = PropsChange::default();
     // The property's error offers `off`, which no flag takes.
     change.set_text("ttl", text).map_err(|wrong| format!("it {}", wrong.why.trim_end_matches(", or off")))?;

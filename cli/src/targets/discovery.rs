@@ -5,6 +5,7 @@
 
 use super::{
     addresses::{Addresses, Listener, split},
+    health::straggler_limit,
     probe::{self, NodeListeners},
     warn,
 };
@@ -21,8 +22,6 @@ use rondel_admin::client::AdminError;
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket},
     path::Path,
-    sync::mpsc,
-    time::Duration,
 };
 
 /// Returns the `wanted` listeners of the nodes in `given`, which holds one list of `host:port`. Keeps their order.
@@ -37,14 +36,9 @@ pub(super) fn discover(wanted: Listener, given: &Addresses) -> anyhow::Result<Ve
         .flat_map(|(list, kind)| list.iter().map(move |address| Seed { address: address.clone(), kind }))
         .collect();
 
-    // Callers may be inside a runtime, which cannot block on another one.
-    let (sender, receiver) = mpsc::channel();
     let asked = seeds.clone();
-    rt::thread("discovery", move || match rt::single_threaded() {
-        Ok(runtime) => _ = sender.send(runtime.block_on(ask_all(&asked, wanted))),
-        Err(error) => _ = sender.send(Err(error.into())),
-    })?;
-    let answers = receiver.recv().context("the discovery of listeners has failed")??;
+    let answers = rt::block_on_thread("discovery", async move || ask_all(&asked, wanted).await);
+    let answers = answers.context("the discovery of listeners has failed")??;
 
     let mut found = Vec::new();
     let mut unusable = None;
@@ -71,6 +65,13 @@ pub(super) fn discover(wanted: Listener, given: &Addresses) -> anyhow::Result<Ve
     Ok(found)
 }
 
+/// Returns the `wanted` listener of the node with this Protocol Buffers listener, and prints nothing.
+pub(super) async fn beside(wanted: Listener, address: &str) -> Option<Location> {
+    let node = probe::over_pb(address).await.ok()?;
+    let seed = Seed { address: address.to_owned(), kind: Some(Listener::Pb) };
+    seed.locate(wanted, &node, &LocalAddresses::of(address)).ok()
+}
+
 /// Asks all seeds at once, and returns their answers in the same order.
 async fn ask_all(seeds: &[Seed], wanted: Listener) -> anyhow::Result<Vec<anyhow::Result<NodeListeners>>> {
     let client = &admin_client::without_password()?;
@@ -88,7 +89,7 @@ async fn ask_all(seeds: &[Seed], wanted: Listener) -> anyhow::Result<Vec<anyhow:
         rt::timeout(limit.saturating_sub(rt::now() - began), pending.next()).await
     {
         if answer.is_ok() {
-            limit = limit.min(rt::now() - began + STRAGGLER_WAIT);
+            limit = limit.min(straggler_limit(rt::now() - began));
         }
         answers[index] = answer;
     }
@@ -132,9 +133,9 @@ struct Seed {
 
 /// A discovered listener, with a warning if its address is a guess.
 #[derive(Debug)]
-struct Location {
-    address: String,
-    warning: Option<String>,
+pub(crate) struct Location {
+    pub(crate) address: String,
+    pub(crate) warning: Option<String>,
 }
 
 impl Seed {
@@ -244,9 +245,6 @@ fn is_local(address: SocketAddr) -> bool {
     address.ip().is_loopback()
         || (!address.ip().is_unspecified() && source().is_ok_and(|source| source.ip() == address.ip()))
 }
-
-/// How long the other nodes may take once one has answered. It bounds what a dead node costs each command.
-const STRAGGLER_WAIT: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

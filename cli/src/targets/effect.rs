@@ -40,7 +40,7 @@ impl CommandEffect {
         match path[..] {
             _ if has("dry_run") && matches.get_flag("dry_run") => Self::Reads,
             ["kv", "erase"] => Self::Erases,
-            ["kv", "import"] if matches.get_flag("verify") => Self::Reads,
+            ["kv", "import" | "migrate"] if matches.get_flag("verify") => Self::Reads,
             ["kv", "ttl"] if !has("life") => Self::Reads,
             ["log", "level"] if !has("level") && !matches.get_flag("reset") => Self::Reads,
             [.., "get" | "list" | "show" | "status" | "verify"]

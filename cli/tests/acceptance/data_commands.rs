@@ -74,7 +74,7 @@ fn range_prints_pages_of_keys_values_and_counts(node: &Node) {
         ("--prefix a --reverse", "a2\na1\n"),
         ("--gt a1 --lte b1", "a2\nb1\n"),
         ("--index score_int --gte -5 --lt 10", "a2\t-5\nb1\t9\n"),
-        ("--eq a2 --values", "a2\tx\\ny\n"),
+        ("--eq a2 --values", "a2\t$'x\\ny'\n"),
         ("--prefix a --count", "2\n"),
         ("--prefix z --count --format json", "{\"count\":0}\n"),
     ] {
@@ -100,13 +100,25 @@ fn guesses_and_empty_results_lead_to_the_right_command(node: &Node) {
     run(node, "kv add hits home", &[]).fails(1, &["--type", "consistent=true"]);
 
     run(node, "kv set letters a text --type archive", &[]).ok();
-    run(node, "kv get letters a", &[]).fails(4, &["add --type"]);
-    for (line, out, remark) in [
-        ("kv list letters", "", "add --type"),
-        ("kv range letters", "", "add --type"),
-        ("kv export letters", "", "add --type"),
-        ("kv delete letters a", "letters/a did not exist\n", "add --type"),
+    run(node, "kv get letters a", &[]).fails(4, &["--type archive"]);
+    for (line, out, warning) in [
+        ("kv list letters", "", "add --type archive"),
+        ("kv range letters", "", "add --type archive"),
+        ("kv export letters", "", "add --type archive"),
+        ("kv delete letters a", "letters/a did not exist\n", "--type archive"),
         ("kv list scores --prefix a*", "", "try --prefix a"),
+    ] {
+        assert_eq!(run(node, line, &[]).warns(&[warning]), out, "{line}");
+    }
+
+    // An ordinary outcome gets a remark only at a terminal.
+    run(node, "kv get unused a", &[]).fails(4, &["add --type"]);
+    for (line, out, remark) in [
+        ("kv list unused", "", "add --type"),
+        ("kv range unused", "", "add --type"),
+        ("kv export unused", "", "add --type"),
+        ("kv delete unused a", "unused/a did not exist\n", "add --type"),
+        ("kv query scores scroe_int 1", "", "has an entry in `scroe_int`"),
         ("kv range scores --gte b --lte a", "", "swap them"),
         ("kv range scores --count --limit 2", "2\n", "stopped at --limit"),
     ] {
@@ -118,7 +130,7 @@ fn guesses_and_empty_results_lead_to_the_right_command(node: &Node) {
         assert!(!ended.err.contains(remark), "{line}: {ended:?}");
         assert_eq!(ended.ok(), out, "{line}");
     }
-    assert_eq!(at_terminal(node, "kv list letters --format json").err, "");
+    assert_eq!(at_terminal(node, "kv list unused --format json").err, "");
     assert!(run(node, "kv list", &[]).ok().lines().is_sorted());
 }
 

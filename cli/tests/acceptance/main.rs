@@ -41,6 +41,7 @@ mod dynamodb;
 mod dynamodb_commands;
 mod dynamodb_retries;
 mod error_codes;
+mod everyday_commands;
 mod failures;
 mod fallbacks;
 mod feeds;

@@ -34,6 +34,20 @@ pub(super) fn compact(json: &str) -> serde_json::Result<String> {
     Ok(out)
 }
 
+/// Returns a value as JSON on one line, if its content type is JSON and it is valid.
+#[must_use]
+pub fn json_value(content: &RpbContent) -> Option<Box<RawValue>> {
+    let content_type = String::from_utf8_lossy(content.content_type.as_deref()?).to_ascii_lowercase();
+    let media_type = content_type.split(';').next()?.trim();
+    if media_type != "application/json" && !media_type.ends_with("+json") {
+        return None;
+    }
+
+    // Without its spaces, text such as `1 2` would pass for JSON.
+    let json = serde_json::from_slice::<&RawValue>(&content.value).ok()?;
+    RawValue::from_string(compact(json.get()).ok()?).ok()
+}
+
 /// Returns the length of the string literal that `json` begins with, including its quotes.
 fn string_bytes(json: &str) -> usize {
     let mut escaped = false;
@@ -99,13 +113,24 @@ pub(super) fn row(text: &str, key_field: &str) -> Result<Item, RecordError> {
         wanted: key_field.to_owned(),
         fields: FieldNames(fields.keys().cloned().collect()),
     })?;
-    let Text(key) = serde_json::from_str(key.get())?;
+    let Text(key) = serde_json::from_str(without_mongo_wrapper(key).get())?;
     let content = RpbContent {
         value: Bytes::from(compact(text)?),
         content_type: Some(Bytes::from_static(b"application/json")),
         ..RpbContent::default()
     };
     Item::new(None, key, content)
+}
+
+/// MongoDB exports an id as `{"$oid": "…"}`.
+fn without_mongo_wrapper(key: &RawValue) -> &RawValue {
+    let wrapper =
+        serde_json::from_str::<BTreeMap<&str, &RawValue>>(key.get()).ok().filter(|fields| fields.len() == 1);
+    wrapper
+        .and_then(|fields| {
+            ["$oid", "$uuid", "$numberLong", "$numberInt"].iter().find_map(|name| fields.get(name).copied())
+        })
+        .unwrap_or(key)
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ mod json;
 
 pub(crate) use fields::Link;
 pub use fields::{Pairs, Text, text_or_base64};
+pub use json::json_value;
 pub(crate) use json::parse_attribute;
 
 use crate::RecordError;

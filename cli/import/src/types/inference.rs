@@ -1,6 +1,6 @@
 //! Type inference. A column gets a type only if every cell has it, so one `01067` keeps all postcodes strings.
 
-use super::{ColumnType, fields, is_missing, number, string_of};
+use super::{ColumnType, is_missing, number, row_fields, string_of};
 use crate::{ReadError, ReadOptions, Row, file, rows};
 use std::{collections::BTreeMap, io::Read, ops::ControlFlow};
 
@@ -64,7 +64,7 @@ impl TypeInference {
 
     /// Takes account of the JSON object `row`. Columns beyond the limits of a table's header are ignored.
     pub fn observe(&mut self, line: u64, row: &[u8]) {
-        for (column, value) in fields(row).unwrap_or_default() {
+        for (column, value) in row_fields(row).unwrap_or_default() {
             if !self.columns.contains_key(&column) {
                 if self.columns.len() >= ReadOptions::COLUMNS_MAX
                     || self.name_bytes > ReadOptions::HEADER_BYTES_MAX

@@ -73,7 +73,7 @@ impl ColumnType {
 /// # Errors
 /// `row` is not a JSON object, or a string does not have its column's type.
 pub fn convert_row(row: &[u8], types: &BTreeMap<String, ColumnType>) -> Result<Vec<u8>, RecordError> {
-    let mut fields = fields(row)?;
+    let mut fields = row_fields(row)?;
     for (column, value) in &mut fields {
         if let Some(&expected) = types.get(column)
             && let Some(cell) = string_of(value)
@@ -97,7 +97,10 @@ fn string_of(value: &RawValue) -> Option<String> {
 }
 
 /// Splits a JSON object into its fields. `serde_json::Map` would round large numbers.
-fn fields(row: &[u8]) -> serde_json::Result<Vec<(String, Box<RawValue>)>> {
+///
+/// # Errors
+/// `row` is not a JSON object.
+pub fn row_fields(row: &[u8]) -> serde_json::Result<Vec<(String, Box<RawValue>)>> {
     serde_json::Deserializer::from_slice(row).deserialize_map(FieldsVisitor)
 }
 

@@ -11,7 +11,6 @@ use serde::Serialize;
 use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::{OsStr, OsString},
-    fs,
     io::{self, Write},
     os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
@@ -116,7 +115,7 @@ fn read_keys(
     path: &Path,
     decode: impl Fn(&OsStr) -> anyhow::Result<Bytes>,
 ) -> anyhow::Result<BTreeSet<Bytes>> {
-    let text = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let text = crate::input::read(path).with_context(|| format!("cannot read {}", path.display()))?;
     if text.starts_with(b"\xFF\xFE") || text.starts_with(b"\xFE\xFF") {
         return Err(failure(format!("{} is in UTF-16", path.display()), "save it in UTF-8"));
     }

@@ -23,6 +23,8 @@ pub(crate) struct FieldPath {
 pub(crate) struct FieldChange {
     maps: Vec<MapField>,
     update: MapUpdate,
+    /// Why the change may not be what the user has meant.
+    pub(super) warning: Option<String>,
 }
 
 impl FromStr for FieldPath {
@@ -85,7 +87,20 @@ impl FromStr for FieldChange {
                 return Err(format!("name a field of the map, such as {path}.name_register=Ada"));
             }
         }
-        Ok(Self { maps, update })
+
+        let warning = if update.counter_op.is_some() && !change.starts_with(['+', '-']) {
+            Some(format!(
+                "{path}={change} adds {change}, since a counter can't be set; write +{change}, or remove the field to reset it"
+            ))
+        } else if update.set_op.is_some() && (change.contains(",+") || change.contains(",-")) {
+            Some(format!(
+                "`{}` is one element; for several, repeat the field, as in {path}=+a {path}=+b",
+                &change[1..]
+            ))
+        } else {
+            None
+        };
+        Ok(Self { maps, update, warning })
     }
 }
 

@@ -4,21 +4,22 @@
 //! responded.
 
 mod fields;
+mod handle;
 mod shown;
 
 pub(super) use shown::{ValueReport, value_json};
 
-use super::kv::{Connection, ObjectArgs, ObjectNames, context_from, gave_up, name, removal_context};
-use crate::{
-    failure::{Kind, failure, failure_of},
-    help::ENCODING_OPTIONS,
-    output::{Output, message, visible},
-    rt,
+use super::{
+    kv::{
+        Connection, ListOptions, ObjectArgs, context_from, delete_crdt, list_in_type, name, removal_context,
+    },
+    standard_types,
 };
+use crate::{help::ENCODING_OPTIONS, lines::LineArgs, output::Output, rt};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use fields::{FieldChange, FieldPath};
-use rondel_client::Client;
+use handle::{CrdtHandle, standard_type};
 use rondel_proto::riak::messages::*;
 use std::ffi::OsString;
 
@@ -55,13 +56,20 @@ pub(crate) enum Counter {
         #[arg(default_value_t = 1, allow_negative_numbers = true)]
         amount: i64,
     },
+    #[command(flatten)]
+    Keys(KeyCommand),
 }
 
 /// What to do with a set.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Set {
     /// Show the elements, one per line
-    Get(ReadArgs),
+    Get {
+        #[command(flatten)]
+        reading: ReadArgs,
+        #[command(flatten)]
+        lines: LineArgs,
+    },
     /// Add elements
     Add(Elements),
     /// Remove elements; a concurrent add wins
@@ -71,15 +79,24 @@ pub(crate) enum Set {
         #[command(flatten)]
         read: Read,
     },
+    #[command(flatten)]
+    Keys(KeyCommand),
 }
 
 /// What to do with what only grows.
 #[derive(Subcommand, Debug)]
 pub(crate) enum GrowOnlyCommand {
     /// Show the value
-    Get(Target),
+    Get {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        lines: LineArgs,
+    },
     /// Add elements
     Add(Elements),
+    #[command(flatten)]
+    Keys(KeyCommand),
 }
 
 /// What to do with a map.
@@ -108,15 +125,30 @@ pub(crate) enum Map {
         #[command(flatten)]
         read: Read,
     },
+    #[command(flatten)]
+    Keys(KeyCommand),
 }
+
+/// What to do with the keys of any data type.
+#[derive(Subcommand, Debug)]
+pub(crate) enum KeyCommand {
+    /// List the keys of a bucket, or the buckets
+    #[command(visible_alias = "ls", mut_arg("bucket_type", |flag| flag.help(TYPE_HELP)))]
+    List(ListOptions),
+    /// Delete a key with its whole value
+    #[command(visible_alias = "del")]
+    Delete(Target),
+}
+
+const TYPE_HELP: &str =
+    "The bucket type [default: counters, sets, gsets, maps or hlls, which the first update creates]";
 
 /// Flags that name a value.
 #[derive(Args, Debug)]
 pub(crate) struct Target {
     #[command(flatten)]
     object: ObjectArgs,
-    /// The bucket type [default: counters, sets, gsets, maps or hlls]
-    #[arg(long = "type", value_name = "TYPE")]
+    #[arg(long = "type", value_name = "TYPE", help = TYPE_HELP)]
     bucket_type: Option<String>,
     #[command(flatten)]
     connection: Connection,
@@ -161,49 +193,67 @@ impl Elements {
 
 /// Runs the command.
 pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
+    let gset = |adds| DtOp { gset_op: Some(GSetOp { adds }), ..DtOp::default() };
+    let hll = |adds| DtOp { hll_op: Some(HllOp { adds }), ..DtOp::default() };
     rt::single_threaded()?.block_on(async {
-        let shown = match command {
-            Command::Counter(command) => counter(command).await?,
-            Command::Set(command) => set(command).await?,
-            Command::Gset(command) => {
-                growing(DataType::Gset, command, |adds| DtOp {
-                    gset_op: Some(GSetOp { adds }),
-                    ..DtOp::default()
-                })
-                .await?
-            }
-            Command::Hll(command) => {
-                growing(DataType::Hll, command, |adds| DtOp {
-                    hll_op: Some(HllOp { adds }),
-                    ..DtOp::default()
-                })
-                .await?
-            }
-            Command::Map(command) => map(command).await?,
-        };
-        Ok(output.report(&shown)?)
+        match command {
+            Command::Counter(command) => Box::pin(counter(command, output)).await,
+            Command::Set(command) => Box::pin(set(command, output)).await,
+            Command::Gset(command) => Box::pin(growing(DataType::Gset, command, gset, output)).await,
+            Command::Hll(command) => Box::pin(growing(DataType::Hll, command, hll, output)).await,
+            Command::Map(command) => Box::pin(map(command, output)).await,
+        }
     })
 }
 
-async fn counter(command: Counter) -> anyhow::Result<ValueReport> {
+async fn keys(data_type: DataType, command: KeyCommand, output: Output) -> anyhow::Result<()> {
     match command {
-        Counter::Get(target) => Value::new(&target, DataType::Counter)?.get().await,
-        Counter::Add { target, amount } => {
-            let counter_op = Some(CounterOp { increment: Some(amount) });
-            Value::new(&target, DataType::Counter)?.update(DtOp { counter_op, ..DtOp::default() }, None).await
+        KeyCommand::List(options) => list_in_type(options, standard_type(data_type), output).await,
+        KeyCommand::Delete(target) => {
+            let value = CrdtHandle::new(&target, data_type, output)?;
+            // The read refuses a type that holds something else.
+            value.read_if_there().await?;
+            if standard_types::is_missing(&value.client, &value.bucket_type).await {
+                return Err(value.not_found().await);
+            }
+
+            let bucket_type = value.bucket_type;
+            delete_crdt(target.object, bucket_type, target.connection, output).await
         }
     }
 }
 
-async fn set(command: Set) -> anyhow::Result<ValueReport> {
+async fn counter(command: Counter, output: Output) -> anyhow::Result<()> {
+    let shown = match command {
+        Counter::Keys(command) => return keys(DataType::Counter, command, output).await,
+        Counter::Get(target) => CrdtHandle::new(&target, DataType::Counter, output)?.get().await?,
+        Counter::Add { target, amount } => {
+            let counter_op = Some(CounterOp { increment: Some(amount) });
+            CrdtHandle::new(&target, DataType::Counter, output)?
+                .update(DtOp { counter_op, ..DtOp::default() }, None)
+                .await?
+        }
+    };
+
+    if shown.is_saturated() {
+        output.warn("this is the limit of 64 bits, and the counter's sum may lie beyond it");
+    }
+    Ok(output.report(&shown)?)
+}
+
+async fn set(command: Set, output: Output) -> anyhow::Result<()> {
     let change = |adds, removes| DtOp { set_op: Some(SetOp { adds, removes }), ..DtOp::default() };
-    match command {
-        Set::Get(reading) => reading.run(DataType::Set).await,
+    let shown = match command {
+        Set::Keys(command) => return keys(DataType::Set, command, output).await,
+        Set::Get { reading, lines } => reading.run(DataType::Set, output).await?.in_style(lines.of_values()),
         Set::Add(added) => {
-            Value::new(&added.target, DataType::Set)?.update(change(added.bytes()?, vec![]), None).await
+            CrdtHandle::new(&added.target, DataType::Set, output)?
+                .update(change(added.bytes()?, vec![]), None)
+                .await?
         }
         Set::Remove { elements: removed, read } => {
-            let (mut set, elements) = (Value::new(&removed.target, DataType::Set)?, removed.bytes()?);
+            let set = CrdtHandle::new(&removed.target, DataType::Set, output)?;
+            let elements = removed.bytes()?;
             let context = match read.context()? {
                 Some(context) => Some(context),
                 None => {
@@ -215,29 +265,40 @@ async fn set(command: Set) -> anyhow::Result<ValueReport> {
                     read.context
                 }
             };
-            set.update(change(vec![], elements), context).await
+            set.update(change(vec![], elements), context).await?
         }
-    }
+    };
+    Ok(output.report(&shown)?)
 }
 
 async fn growing(
     data_type: DataType,
     command: GrowOnlyCommand,
     change: impl Fn(Vec<Bytes>) -> DtOp,
-) -> anyhow::Result<ValueReport> {
-    match command {
-        GrowOnlyCommand::Get(target) => Value::new(&target, data_type)?.get().await,
-        GrowOnlyCommand::Add(added) => {
-            Value::new(&added.target, data_type)?.update(change(added.bytes()?), None).await
+    output: Output,
+) -> anyhow::Result<()> {
+    let shown = match command {
+        GrowOnlyCommand::Keys(command) => return keys(data_type, command, output).await,
+        GrowOnlyCommand::Get { target, lines } => {
+            CrdtHandle::new(&target, data_type, output)?.get().await?.in_style(lines.of_values())
         }
-    }
+        GrowOnlyCommand::Add(added) => {
+            CrdtHandle::new(&added.target, data_type, output)?.update(change(added.bytes()?), None).await?
+        }
+    };
+    Ok(output.report(&shown)?)
 }
 
-async fn map(command: Map) -> anyhow::Result<ValueReport> {
-    match command {
-        Map::Get(reading) => reading.run(DataType::Map).await,
+async fn map(command: Map, output: Output) -> anyhow::Result<()> {
+    let shown = match command {
+        Map::Keys(command) => return keys(DataType::Map, command, output).await,
+        Map::Get(reading) => reading.run(DataType::Map, output).await?,
         Map::Update { target, changes, read } => {
-            let mut map = Value::new(&target, DataType::Map)?;
+            changes
+                .iter()
+                .filter_map(|change| change.warning.as_ref())
+                .for_each(|warning| output.warn(warning));
+            let map = CrdtHandle::new(&target, DataType::Map, output)?;
             let context = match &read.context {
                 given if !changes.iter().any(FieldChange::removes) => context_from(given.as_ref())?,
                 Some(_) => read.context()?,
@@ -250,10 +311,10 @@ async fn map(command: Map) -> anyhow::Result<ValueReport> {
                     read.context
                 }
             };
-            map.update(at_once(changes.into_iter().map(FieldChange::into_op)), context).await
+            map.update(at_once(changes.into_iter().map(FieldChange::into_op)), context).await?
         }
         Map::Remove { target, fields, read } => {
-            let mut map = Value::new(&target, DataType::Map)?;
+            let map = CrdtHandle::new(&target, DataType::Map, output)?;
             let context = match read.context()? {
                 Some(context) => Some(context),
                 None => {
@@ -265,9 +326,10 @@ async fn map(command: Map) -> anyhow::Result<ValueReport> {
                     read.context
                 }
             };
-            map.update(at_once(fields.into_iter().map(FieldPath::into_removal)), context).await
+            map.update(at_once(fields.into_iter().map(FieldPath::into_removal)), context).await?
         }
-    }
+    };
+    Ok(output.report(&shown)?)
 }
 
 fn at_once(changes: impl Iterator<Item = MapOp>) -> DtOp {
@@ -286,102 +348,8 @@ impl Read {
 }
 
 impl ReadArgs {
-    async fn run(self, data_type: DataType) -> anyhow::Result<ValueReport> {
-        let shown = Value::new(&self.target, data_type)?.get().await?;
+    async fn run(self, data_type: DataType, output: Output) -> anyhow::Result<ValueReport> {
+        let shown = CrdtHandle::new(&self.target, data_type, output)?.get().await?;
         Ok(if self.context { shown.only_context() } else { shown })
-    }
-}
-
-/// The subcommand for a data type. Its plural is the default bucket type.
-fn command_of(data_type: DataType) -> &'static str {
-    match data_type {
-        DataType::Counter => "counter",
-        DataType::Set => "set",
-        DataType::Gset => "gset",
-        DataType::Map => "map",
-        DataType::Hll => "hll",
-    }
-}
-
-/// A handle to one CRDT.
-struct Value<'a> {
-    target: &'a Target,
-    object: ObjectNames,
-    data_type: DataType,
-    bucket_type: Bytes,
-    client: Client,
-}
-
-impl<'a> Value<'a> {
-    fn new(target: &'a Target, data_type: DataType) -> anyhow::Result<Self> {
-        let named = target.bucket_type.clone().map(Bytes::from);
-        let bucket_type = named.unwrap_or_else(|| format!("{}s", command_of(data_type)).into());
-        Ok(Self {
-            target,
-            object: target.object.names()?,
-            data_type,
-            bucket_type,
-            client: target.connection.client()?,
-        })
-    }
-
-    fn lacks(&self, part: &[u8]) -> anyhow::Error {
-        let what = format!("`{}` is not in {}", visible(part), self.object.shown());
-        failure_of(Kind::NotFound, what, "`get` shows what is there")
-    }
-
-    async fn get(mut self) -> anyhow::Result<ValueReport> {
-        let read = self.read().await?;
-        Ok(ValueReport::read(&self.object, read))
-    }
-
-    /// Reads the CRDT, and fails if it is not found.
-    async fn read(&mut self) -> anyhow::Result<DtFetchResp> {
-        let read = self.read_if_there().await?;
-        if read.value.is_none() {
-            let what = format!("not found: {}", self.object.shown());
-            return Err(failure_of(Kind::NotFound, what, "check bucket, key and --type"));
-        }
-        Ok(read)
-    }
-
-    async fn read_if_there(&mut self) -> anyhow::Result<DtFetchResp> {
-        let request = DtFetchReq {
-            bucket: self.object.bucket.clone(),
-            key: self.object.key.clone(),
-            r#type: self.bucket_type.clone(),
-            timeout: self.target.connection.timeout_ms(),
-            ..DtFetchReq::default()
-        };
-        let read: DtFetchResp = self.client.call(&request).await.map_err(gave_up)?;
-        match DataType::try_from(read.r#type) {
-            Ok(held) if held != self.data_type => Err(failure(
-                format!("the bucket type `{}` holds {}s", visible(&self.bucket_type), command_of(held)),
-                format!("use `rondel dt {}`, or choose another type with --type", command_of(held)),
-            )),
-            _ => Ok(read),
-        }
-    }
-
-    async fn update(self, op: DtOp, context: Option<Bytes>) -> anyhow::Result<ValueReport> {
-        let request = DtUpdateReq {
-            bucket: self.object.bucket.clone(),
-            key: Some(self.object.key.clone()),
-            r#type: self.bucket_type.clone(),
-            context,
-            op,
-            return_body: Some(true),
-            timeout: self.target.connection.timeout_ms(),
-            ..DtUpdateReq::default()
-        };
-        match self.client.call_once(&request).await {
-            Ok(answer) => Ok(ValueReport::updated(&self.object, &request.op, answer)),
-            Err(error) if !error.is_unknown() => Err(gave_up(error)),
-            Err(error) => Err(failure_of(
-                Kind::Unavailable,
-                format!("the update may or may not have been applied: {}", message(&gave_up(error))),
-                "read the value before you try again",
-            )),
-        }
     }
 }

@@ -2,7 +2,8 @@
 
 use crate::{
     commands::kv::{JsonNames, ObjectNames},
-    output::{Report, visible},
+    lines::{LineStyle, readable},
+    output::Report,
 };
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
@@ -22,6 +23,8 @@ pub(crate) struct ValueReport {
     as_text: AsText,
     #[serde(skip)]
     name: String,
+    #[serde(skip)]
+    style: LineStyle,
 }
 
 /// Which part of a value the text output shows.
@@ -78,6 +81,15 @@ impl ValueReport {
         Self::new(object, held, answer.context, AsText::Size)
     }
 
+    pub(super) fn in_style(self, style: LineStyle) -> Self {
+        Self { style, ..self }
+    }
+
+    /// Whether this is the number that servers report for any sum beyond 64 bits.
+    pub(super) fn is_saturated(&self) -> bool {
+        matches!(self.value, CrdtValue::Number(number) if [i64::MIN, i64::MAX].map(i128::from).contains(&number))
+    }
+
     /// Makes the text output show only the causal context.
     pub(super) fn only_context(self) -> Self {
         Self { as_text: AsText::Context, ..self }
@@ -90,11 +102,21 @@ impl ValueReport {
             CrdtValue::Fields(fields) => fields.sort_by_cached_key(|entry| field_name(&entry.field)),
         }
         let context = context.map(|bytes| BASE64.encode(bytes));
-        Self { names: object.told(), value, context, as_text, name: object.shown() }
+        Self {
+            names: object.told(),
+            value,
+            context,
+            as_text,
+            name: object.shown(),
+            style: LineStyle::Readable,
+        }
     }
 }
 
 impl Report for ValueReport {
+    // Each name and element is escaped by itself.
+    const IS_VERBATIM: bool = true;
+
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         let count = |out: &mut dyn Write, count: usize, what: &str| {
             let s = if count == 1 { "" } else { "s" };
@@ -110,7 +132,7 @@ impl Report for ValueReport {
             }
             CrdtValue::Fields(fields) if self.as_text == AsText::Size => count(out, fields.len(), "field"),
             CrdtValue::Elements(elements) => {
-                elements.iter().try_for_each(|element| writeln!(out, "{}", visible(element)))
+                elements.iter().try_for_each(|element| self.style.write(&[element], out))
             }
             CrdtValue::Fields(fields) => {
                 let rows = rows("", fields);
@@ -127,7 +149,7 @@ impl Report for ValueReport {
 fn rows(before: &str, fields: &[MapEntry]) -> Vec<(String, String)> {
     let mut all = Vec::new();
     for entry in fields {
-        let name = format!("{before}{}", visible(field_name(&entry.field).as_bytes()));
+        let name = format!("{before}{}", readable(field_name(&entry.field).as_bytes(), "  "));
         let value = match MapFieldType::try_from(entry.field.r#type) {
             Ok(MapFieldType::Map) if !entry.map_value.is_empty() => {
                 all.extend(rows(&format!("{name}."), &entry.map_value));
@@ -136,9 +158,9 @@ fn rows(before: &str, fields: &[MapEntry]) -> Vec<(String, String)> {
             Ok(MapFieldType::Map) | Err(_) => String::new(),
             Ok(MapFieldType::Counter) => entry.counter_value.unwrap_or(0).to_string(),
             Ok(MapFieldType::Flag) => if entry.flag_value == Some(true) { "on" } else { "off" }.to_owned(),
-            Ok(MapFieldType::Register) => visible(entry.register_value.as_deref().unwrap_or_default()),
+            Ok(MapFieldType::Register) => readable(entry.register_value.as_deref().unwrap_or_default(), "\n"),
             Ok(MapFieldType::Set) => {
-                entry.set_value.iter().map(|element| visible(element)).collect::<Vec<_>>().join(", ")
+                entry.set_value.iter().map(|element| readable(element, ", ")).collect::<Vec<_>>().join(", ")
             }
         };
         all.push((name, value));

@@ -12,7 +12,6 @@ use rondel_mapreduce::{HookStage, dry_run_hook};
 use serde::Serialize;
 use serde_json::Value;
 use std::{
-    fs,
     io::{self, Write},
     path::PathBuf,
 };
@@ -64,7 +63,7 @@ pub(super) fn run(options: Options, output: Output) -> anyhow::Result<()> {
     let bucket = Bucket::typed(options.bucket_type, options.bucket)
         .map_err(|error| failure_of(Kind::Usage, error, "choose another name"))?;
     let value = match &options.file {
-        Some(path) => fs::read(path).with_context(|| format!("cannot read {}", path.display()))?,
+        Some(path) => crate::input::read(path).with_context(|| format!("cannot read {}", path.display()))?,
         None => options.value.unwrap_or_default().into(),
     };
     let content = match options.delete {

@@ -47,6 +47,7 @@ pub(crate) struct Options {
 /// Adds the amount, and prints the sum.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let names = options.address.object.names()?;
+    options.connection.prepare_type(options.address.bucket_type.as_deref(), output).await?;
     let kind = options.address.bucket_type().unwrap_or_else(|| "default".into());
     let bucket = options.connection.client()?.typed_bucket(kind, names.bucket.clone());
 
@@ -77,8 +78,8 @@ impl Options {
                 return Some(failure(
                     format!("the bucket type `{bucket_type}` is not consistent; nothing was added"),
                     format!(
-                        "name a consistent type with --type; {CREATE_TYPE}. For a CRDT counter, use \
-                         `rondel dt counter add`"
+                        "use `rondel dt counter add` for a plain counter, or name a consistent type, as in --type strong; \
+                         {CREATE_TYPE}"
                     ),
                 ));
             }

@@ -3,8 +3,8 @@
 use super::{
     Address, Connection,
     counter::untyped_counter,
-    empty_result, gave_up,
-    names::{JsonNames, ObjectNames},
+    elsewhere, empty_result, gave_up,
+    names::{JsonNames, ObjectArgs, ObjectNames},
     removal_context,
     replace::{CONFLICTS_MAX, back_off},
     stale_context, token_of, write_failed,
@@ -13,19 +13,29 @@ use crate::output::{Output, Report, visible};
 use anyhow::Context;
 use clap::Args;
 use indicatif::HumanBytes;
+use rondel_client::Client;
 use rondel_import::Text;
 use rondel_proto::riak::{
     Code, QuorumArg,
     messages::{RpbContent, RpbDelReq, RpbGetReq, RpbGetResp},
 };
 use serde::Serialize;
-use std::io::{self, Write};
+use std::{
+    ffi::OsString,
+    io::{self, Write},
+};
+
+/// How many missing keys are looked for under other types.
+const SEARCHES_MAX: usize = 10;
 
 /// Arguments of `rondel kv delete`.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     #[command(flatten)]
     address: Address,
+    /// Further keys
+    #[arg(value_name = "KEYS", conflicts_with = "context")]
+    more_keys: Vec<OsString>,
     /// The causal context of a read: delete only what that read saw [default: the current values]
     #[arg(long, value_name = "BASE64")]
     context: Option<String>,
@@ -39,11 +49,51 @@ pub(crate) struct Options {
     connection: Connection,
 }
 
-/// Deletes the object. A missing key is not an error.
+/// Deletes the objects, one after the other. A missing key is not an error.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
-    let context = removal_context(options.context.as_ref())?;
     let client = options.connection.client()?;
-    let object = options.address.object.names()?;
+    let mut missing = 0;
+    for object in options.address.object.all_names(&options.more_keys)? {
+        let has_existed = delete(options, &client, &object, output).await?;
+        missing += usize::from(!has_existed);
+        if has_existed || missing > SEARCHES_MAX {
+            continue;
+        }
+
+        let searched = options.address.bucket_type.as_deref();
+        match elsewhere::of_key(&options.connection, &object, searched, "delete").await {
+            Some(place) => output.warn(place),
+            None if object.key.ends_with(b"*") => output
+                .warn("a key has no wildcards; `rondel kv erase BUCKET --prefix TEXT` deletes by prefix"),
+            None if searched.is_none() && missing == 1 => {
+                output.hint(empty_result::of_key(&object.key, None))
+            }
+            None => {}
+        }
+    }
+    Ok(())
+}
+
+/// Deletes the CRDT under a key of `bucket_type`.
+pub(crate) async fn delete_crdt(
+    object: ObjectArgs,
+    bucket_type: String,
+    connection: Connection,
+    output: Output,
+) -> anyhow::Result<()> {
+    let address = Address { object, bucket_type: Some(bucket_type) };
+    run(&Options { address, more_keys: Vec::new(), context: None, w: None, dw: None, connection }, output)
+        .await
+}
+
+/// Deletes an object, and returns whether it had a value.
+async fn delete(
+    options: &Options,
+    client: &Client,
+    object: &ObjectNames,
+    output: Output,
+) -> anyhow::Result<bool> {
+    let context = removal_context(options.context.as_ref())?;
     let (ObjectNames { bucket, key }, bucket_type) = (object.clone(), options.address.bucket_type());
     // The head of a CRDT shows only that it exists.
     let read = |head| RpbGetReq {
@@ -64,7 +114,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         let mut was = values(&seen);
         // Where the key has no object, the server deletes its counter.
         if was.is_empty() {
-            let counter = untyped_counter(&client, options.address.bucket_type.as_deref(), &object).await;
+            let counter = untyped_counter(client, options.address.bucket_type.as_deref(), object).await;
             was.extend(counter.map_err(gave_up)?.map(|_| DeletedValue::counter()));
         }
         let vclock = context.clone().or(seen.vclock);
@@ -86,7 +136,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         match client.tell(&request, Code::RpbDelResp).await {
             Ok(()) => break was,
             Err(error) if error.is_conflict() && context.is_some() => {
-                return Err(stale_context(&object, &options.address.words(&object)));
+                return Err(stale_context(object, &options.address.words(object)));
             }
             Err(error) if error.is_conflict() && conflicts < CONFLICTS_MAX => back_off(conflicts).await,
             Err(error) => return Err(write_failed(error)),
@@ -100,12 +150,10 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
             values(&now.context("the delete succeeded, but the remaining values cannot be read")?).len();
     }
 
-    let may_lack_type = was.is_empty() && bucket_type.is_none();
-    output.report(&DeleteReport { names: object.told(), was, remaining, shown: object.shown() })?;
-    if may_lack_type {
-        output.hint(empty_result::of_key(&key, None));
-    }
-    Ok(())
+    let has_existed = !was.is_empty();
+    // A closed pipe must not end the command before its other keys are deleted.
+    output.report_outcome(&DeleteReport { names: object.told(), was, remaining, shown: object.shown() })?;
+    Ok(has_existed)
 }
 
 fn values(answer: &RpbGetResp) -> Vec<DeletedValue> {
@@ -136,6 +184,10 @@ impl DeletedValue {
 
     fn told(&self) -> String {
         let kind = self.content_type.as_ref().map_or_else(|| "a value".into(), |kind| visible(&kind.0));
+        // The head of a CRDT has neither a size nor a time.
+        if self.last_modified.is_none() && self.bytes == 0 {
+            return kind;
+        }
         format!("{kind}, {}", HumanBytes(self.bytes as u64))
     }
 }

@@ -5,7 +5,7 @@
 use super::{
     Connection, bucket_type,
     counter::untyped_counter,
-    gave_up,
+    elsewhere, empty_result, gave_up,
     names::{BucketArgs, ObjectNames, name},
     passed_ms, prefix, query,
     stall::report_stalls,
@@ -90,6 +90,15 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     let work = options.erase_pages(&client, &prefix, &erased, output);
     let progress = || Some(erased.get().looked_at());
     match report_stalls(&options.connection, work, progress, |notice| output.note(notice)).await {
+        Ok(()) if erased.get().looked_at() == 0 => {
+            output.report(&erased.get())?;
+            let bucket = options.bucket.name()?;
+            let named_type = options.bucket_type.as_deref();
+            let cause = empty_result::of_keys(&bucket, named_type, &prefix);
+            elsewhere::report_no_keys(&options.connection, (&bucket, &prefix), named_type, cause, output)
+                .await;
+            Ok(())
+        }
         Ok(()) => Ok(output.report(&erased.get())?),
         Err(error) if options.dry_run || erased.get().looked_at() == 0 => Err(error),
         Err(error) => Err(failure_of(

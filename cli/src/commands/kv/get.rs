@@ -4,70 +4,77 @@
 //! dedicated exit code. In JSON they are a list.
 
 use super::{
-    Address, Connection, empty_result, gave_up,
+    Address, Connection, gave_up,
     names::{JsonNames, ObjectNames},
-    output_file::OutputFile,
+    output_file::{self, OutputFile},
     token_of,
 };
 use crate::{
     failure::{Kind, failure_of},
+    lines::{LineArgs, LineStyle, Listed, Styled},
     output::{Output, Report, counted, visible_lines},
 };
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use clap::Args;
-use rondel_import::{Pairs, Text, text_or_base64};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use rondel_client::Client;
+use rondel_import::{Pairs, Text, json_value, text_or_base64};
 use rondel_proto::riak::{
     QuorumArg,
     messages::{RpbContent, RpbGetReq, RpbGetResp},
 };
 use serde::Serialize;
+use serde_json::value::RawValue;
 use std::{
     collections::BTreeMap,
+    ffi::OsString,
     io::{self, IsTerminal, Write},
     path::PathBuf,
 };
 
-/// How much of each sibling goes to standard error, which is often a terminal or a log.
+/// How much of each sibling goes to standard error, which is often a terminal or a log, and of a binary value to a terminal.
 const SIBLING_BYTES_MAX: usize = 4096;
+/// Reads in flight.
+const CONCURRENCY: usize = 8;
 
 /// Arguments of `rondel kv get`.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     #[command(flatten)]
     address: Address,
+    /// Further keys. Each value is then printed on one line, after its key and a tab
+    #[arg(value_name = "KEYS", conflicts_with = "output")]
+    more_keys: Vec<OsString>,
     /// Replicas that must answer: a number, one, quorum, all
     #[arg(long, value_parser = super::quorum)]
     r: Option<QuorumArg>,
     /// Primary replicas that must answer
     #[arg(long, value_parser = super::quorum)]
     pr: Option<QuorumArg>,
-    /// Write the value to a file
+    /// Write the value to a file. For JSON, use --format json
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
+    #[command(flatten)]
+    lines: LineArgs,
     #[command(flatten)]
     connection: Connection,
 }
 
-/// Reads and prints the object, and fails if it is not found.
+/// Reads and prints the objects, and fails if one is not found.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let client = options.connection.client()?;
-    let names = options.address.object.names()?;
-    let request = RpbGetReq {
-        bucket: names.bucket.clone(),
-        key: names.key.clone(),
-        r#type: options.address.bucket_type(),
-        r: options.r.map(QuorumArg::to_wire),
-        pr: options.pr.map(QuorumArg::to_wire),
-        timeout: options.connection.timeout_ms(),
-        ..RpbGetReq::default()
-    };
-    let answer: RpbGetResp = client.call(&request).await.map_err(gave_up)?;
-    if answer.content.is_empty() {
-        let advice = empty_result::of_key(&names.key, options.address.bucket_type.as_deref());
-        return Err(failure_of(Kind::NotFound, format!("not found: {}", names.shown()), advice));
+    if !options.more_keys.is_empty() || options.lines.is_given() {
+        return get_each(options, &client, output).await;
     }
+
+    let names = options.address.object.names()?;
+    let answer = options.read(&client, &names).await?;
+    if answer.content.is_empty() {
+        return Err(options.address.not_found(&options.connection, &names).await);
+    }
+
     let object = Object::new(&names, &answer);
-    match (&object.contents[..], &options.output) {
+    match (&object.contents[..], output_file::named(options.output.as_deref(), output)) {
         ([only], Some(path)) => {
             let mut file = OutputFile::create(path)?;
             file.write_all(&only.value)?;
@@ -76,7 +83,14 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
             Ok(())
         }
         ([_], None) => Ok(output.report(&object)?),
-        (_, None) if output.is_json() => Ok(output.report(&object)?),
+        (several, None) if output.is_json() => {
+            output.warn(format!(
+                "{} has {} siblings, which `values` lists newest first",
+                names.shown(),
+                several.len()
+            ));
+            Ok(output.report(&object)?)
+        }
         (several, _) => {
             output.note(siblings(several).trim_end());
             let (shown, count, words) = (names.shown(), several.len(), options.address.words(&names));
@@ -89,6 +103,67 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
                 ),
             ))
         }
+    }
+}
+
+/// Prints the objects that exist, in the order of their keys on the command line.
+async fn get_each(options: &Options, client: &Client, output: Output) -> anyhow::Result<()> {
+    let all_names = options.address.object.all_names(&options.more_keys)?;
+    let reads =
+        stream::iter(&all_names).map(async |names| anyhow::Ok((names, options.read(client, names).await?)));
+    let mut answers = std::pin::pin!(reads.buffered(CONCURRENCY));
+
+    let mut missing = Vec::new();
+    let mut with_siblings = None;
+    while let Some((names, answer)) = answers.try_next().await? {
+        let object = Object::new(names, &answer);
+        if object.contents.is_empty() {
+            missing.push(names);
+            continue;
+        }
+        with_siblings = with_siblings.or((object.contents.len() > 1).then_some(names));
+        output.report(&Styled(KeyedObject(object, &names.key), options.lines.of_values()))?;
+    }
+
+    match (&missing[..], with_siblings) {
+        ([only], _) => Err(options.address.not_found(&options.connection, only).await),
+        ([first, others @ ..], _) => {
+            let error = options.address.not_found(&options.connection, first).await;
+            Err(error.context(format!("{} of {} keys are missing", others.len() + 1, all_names.len())))
+        }
+        ([], Some(names)) if !output.is_json() => Err(failure_of(
+            Kind::SeveralValues,
+            format!("{} has siblings, which are printed on a line each", names.shown()),
+            format!("`rondel kv set {} VALUE` replaces them", options.address.words(names)),
+        )),
+        ([], _) => Ok(()),
+    }
+}
+
+impl Options {
+    async fn read(&self, client: &Client, names: &ObjectNames) -> anyhow::Result<RpbGetResp> {
+        let request = RpbGetReq {
+            bucket: names.bucket.clone(),
+            key: names.key.clone(),
+            r#type: self.address.bucket_type(),
+            r: self.r.map(QuorumArg::to_wire),
+            pr: self.pr.map(QuorumArg::to_wire),
+            timeout: self.connection.timeout_ms(),
+            ..RpbGetReq::default()
+        };
+        client.call(&request).await.map_err(gave_up)
+    }
+}
+
+/// An object in a list.
+#[derive(Serialize)]
+#[serde(transparent)]
+struct KeyedObject<'a>(Object, #[serde(skip)] &'a [u8]);
+
+impl Listed for KeyedObject<'_> {
+    fn lines(&self, style: LineStyle, out: &mut dyn Write) -> io::Result<()> {
+        let mut values = self.0.contents.iter().filter(|sibling| sibling.deleted != Some(true));
+        values.try_for_each(|sibling| style.write(&[self.1, &sibling.value], out))
     }
 }
 
@@ -139,6 +214,9 @@ struct Sibling {
     value: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
+    /// The value again, if its content type is JSON.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_json: Option<Box<RawValue>>,
     content_type: Option<Text>,
     /// Seconds since 1970.
     last_modified: Option<u32>,
@@ -184,6 +262,7 @@ impl Sibling {
         Self {
             value,
             value_base64,
+            value_json: json_value(content),
             content_type: content.content_type.clone().map(Text),
             last_modified: content.last_mod,
             expires_at_ms: content.expires_at_ms,
@@ -219,6 +298,13 @@ impl Report for Object {
         if !io::stdout().is_terminal() {
             return out.write_all(&newest.value);
         }
+        if newest.value.len() > SIBLING_BYTES_MAX
+            && (newest.value.contains(&0) || str::from_utf8(&newest.value).is_err())
+        {
+            let size = counted(newest.value.len() as u64, "byte");
+            return writeln!(out, "[{size} of binary data; use --output FILE or a pipe]");
+        }
+
         let value = visible_lines(&newest.value);
         if value.ends_with('\n') { write!(out, "{value}") } else { writeln!(out, "{value}") }
     }

@@ -4,20 +4,21 @@
 //! fails and reports that its output is incomplete.
 
 use super::{
-    Connection, LISTING_MS, bucket_type, empty_result, gave_up, kind_of,
+    Connection, LISTING_MS, bucket_type, elsewhere, empty_result, gave_up, kind_of,
     names::{PrefixArgs, name},
     prefix, query,
     stall::report_stalls,
     walk::{BucketWalk, WalkOutcome},
 };
 use crate::{
-    failure::{Kind, failure_of},
+    failure::{Kind, error_code, failure_of},
     help::ENCODING_OPTIONS,
-    output::{Output, Report, visible},
+    lines::{LineArgs, LineStyle, Listed, Styled},
+    output::{Output, Report},
 };
 use bytes::Bytes;
 use clap::Args;
-use rondel_client::{Error, RetryPolicy};
+use rondel_client::{Error, ErrorCode, RetryPolicy};
 use rondel_import::text_or_base64;
 use rondel_proto::riak::messages::{RpbCSBucketReq, RpbIndexReq, RpbListBucketsReq, RpbListKeysReq};
 use serde::Serialize;
@@ -53,7 +54,35 @@ pub(crate) struct Options {
     #[arg(long)]
     count: bool,
     #[command(flatten)]
+    lines: LineArgs,
+    #[command(flatten)]
     connection: Connection,
+}
+
+/// As [`run`], with another default of `--type`.
+pub(crate) async fn run_in_type(
+    mut options: Options,
+    default_type: String,
+    output: Output,
+) -> anyhow::Result<()> {
+    let is_implied = options.bucket_type.is_none();
+    options.bucket_type.get_or_insert(default_type);
+    match Box::pin(run(&options, output)).await {
+        // No update has created the type yet.
+        Err(error) if is_implied && error_code(&error) == Some(ErrorCode::UnknownBucketType) => {
+            output.report_all(options.count.then_some(Count { count: 0 }))?;
+            let names = Names {
+                output,
+                is_for_terminal: false,
+                options: &options,
+                count: 0,
+                odd: 0,
+                pages: &Cell::new(0),
+            };
+            options.remark(&names).await
+        }
+        listed => listed,
+    }
 }
 
 /// Prints one name per line. After an error, the output is incomplete.
@@ -62,8 +91,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
 
     let is_for_terminal = io::stdout().is_terminal();
     let pages = Cell::new(0);
-    let mut names =
-        Names { output, is_for_terminal, only_counts: options.count, count: 0, odd: 0, pages: &pages };
+    let mut names = Names { output, is_for_terminal, options, count: 0, odd: 0, pages: &pages };
     report_stalls(
         &options.connection,
         list(options, &mut names),
@@ -75,9 +103,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     if options.count {
         output.report(&Count { count: names.count })?;
     }
-    if let Some(remark) = options.remark(&names)? {
-        output.hint(remark);
-    }
+    options.remark(&names).await?;
     if names.is_for_terminal && names.odd > 0 {
         output.note(format!(
             "{} of these names are not UTF-8; `--format json` gives them in Base64, as --key-base64 and \
@@ -89,23 +115,28 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
 }
 
 impl Options {
-    /// Returns why a complete listing may show less than the user expects.
-    fn remark(&self, names: &Names<'_>) -> anyhow::Result<Option<String>> {
+    /// Says why a complete listing may show less than the user expects.
+    async fn remark(&self, names: &Names<'_>) -> anyhow::Result<()> {
         let bucket_type = self.bucket_type.as_deref();
-        Ok(match &self.bucket {
+        let output = names.output;
+        match &self.bucket {
             Some(_) if self.count && self.limit == Some(names.count) => {
-                Some("counting stopped at --limit; leave it out to count all keys".into())
+                output.hint("counting stopped at --limit; leave it out to count all keys");
             }
             Some(bucket) if names.count == 0 && self.limit != Some(0) => {
                 let bucket = name(bucket, self.bucket_base64)?;
-                Some(empty_result::of_keys(&bucket, bucket_type, &self.prefix.bytes()?))
+                let prefix = self.prefix.bytes()?;
+                let cause = empty_result::of_keys(&bucket, bucket_type, &prefix);
+                elsewhere::report_no_keys(&self.connection, (&bucket, &prefix), bucket_type, cause, output)
+                    .await;
             }
-            None if names.count == 0 => Some(empty_result::of_buckets(bucket_type)),
+            None if names.count == 0 => output.hint(empty_result::of_buckets(bucket_type)),
             None if bucket_type.is_none() && names.is_for_terminal => {
-                Some("these are the buckets of the default type; --type lists those of another".into())
+                output.hint("these are the buckets of the default type; --type lists those of another");
             }
-            _ => None,
-        })
+            _ => {}
+        }
+        Ok(())
     }
 }
 
@@ -221,8 +252,7 @@ async fn buckets(options: &Options, names: &mut Names<'_>) -> anyhow::Result<()>
 struct Names<'a> {
     output: Output,
     is_for_terminal: bool,
-    /// Whether names are counted instead of printed.
-    only_counts: bool,
+    options: &'a Options,
     count: u64,
     /// The number of printed names that were not UTF-8.
     odd: u64,
@@ -233,15 +263,16 @@ struct Names<'a> {
 impl Names<'_> {
     fn write(&mut self, names: impl Iterator<Item = Bytes>) -> io::Result<()> {
         self.pages.set(self.pages.get() + 1);
-        if self.only_counts {
+        if self.options.count {
             self.count += names.count() as u64;
             return Ok(());
         }
+        let style = self.options.lines.of_names();
         let names = names.map(|name| {
-            let name = Name::new(name, self.is_for_terminal);
+            let name = Name::new(name, self.options.bucket.is_some());
             self.count += 1;
             self.odd += u64::from(name.name.is_none());
-            name
+            Styled(name, style)
         });
         self.output.report_all(names)
     }
@@ -264,27 +295,25 @@ struct Name {
     name: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     name_base64: Option<String>,
+    /// The name of a key again, as the other commands call it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_base64: Option<String>,
     #[serde(skip)]
     bytes: Bytes,
-    #[serde(skip)]
-    is_for_terminal: bool,
 }
 
 impl Name {
-    fn new(bytes: Bytes, is_for_terminal: bool) -> Self {
+    fn new(bytes: Bytes, is_key: bool) -> Self {
         let (name, name_base64) = text_or_base64(&bytes);
-        Self { name, name_base64, bytes, is_for_terminal }
+        let (key, key_base64) = if is_key { (name.clone(), name_base64.clone()) } else { (None, None) };
+        Self { name, name_base64, key, key_base64, bytes }
     }
 }
 
-impl Report for Name {
-    const IS_VERBATIM: bool = true;
-
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        if self.is_for_terminal {
-            return writeln!(out, "{}", visible(&self.bytes));
-        }
-        out.write_all(&self.bytes)?;
-        writeln!(out)
+impl Listed for Name {
+    fn lines(&self, style: LineStyle, out: &mut dyn Write) -> io::Result<()> {
+        style.write(&[&self.bytes], out)
     }
 }

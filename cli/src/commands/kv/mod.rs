@@ -4,6 +4,7 @@ mod add;
 mod counter;
 mod crdt;
 mod delete;
+pub(super) mod elsewhere;
 mod empty_result;
 mod erase;
 mod export;
@@ -23,21 +24,25 @@ mod source;
 mod stall;
 #[cfg(test)]
 mod test_server;
+mod touch;
 mod transact;
 mod ttl;
 mod walk;
 mod watch;
 
+pub(super) use delete::delete_crdt;
 pub(super) use get::Object as ObjectReport;
+pub(super) use list::{Options as ListOptions, run_in_type as list_in_type};
 pub(super) use names::{BucketArgs, JsonNames, ObjectArgs, ObjectNames, PrefixArgs, name};
 pub(super) use replace::Overwrite;
 
 use crate::{
+    commands::standard_types::{self, STRONG},
     credentials,
-    failure::{Advise, Kind, failure_of, with_advice},
+    failure::{Advise, Kind, failed_request, failure_of, with_advice},
     output::{Output, message, shell_word},
     rt,
-    targets::PbHosts,
+    targets::{PbHosts, is_default_server},
 };
 use anyhow::Context;
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
@@ -50,14 +55,14 @@ use std::{sync::OnceLock, time::Duration};
 /// What to do with the store.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Read an object; with several values (siblings) the exit code is 3
+    /// Read one or more objects; if one has several values (siblings), the exit code is 3, except with --format json
     Get(get::Options),
     /// Write an object, replacing all existing values
     Set(put::Write),
     /// Write an object; values that its causal context does not cover remain as siblings. In a consistent bucket:
     /// create it, or replace the version that --context names
     Put(put::Options),
-    /// Delete an object
+    /// Delete one or more objects
     #[command(visible_alias = "del")]
     Delete(delete::Options),
     /// Add to an integer in a consistent bucket, and print the sum; beyond a bound the exit code is 6
@@ -79,7 +84,7 @@ pub(crate) enum Command {
     Query(query::Options),
     /// Import objects from a file: JSON Lines, a JSON array, CSV or TSV
     Import(import::Options),
-    /// Export a bucket as JSON Lines or CSV
+    /// Export a bucket as JSON Lines, JSON, CSV or TSV
     Export(export::Options),
     /// Copy a Riak cluster: its bucket types, properties, objects and CRDTs
     Migrate(migrate::Options),
@@ -143,12 +148,32 @@ impl Connection {
     fn busy_client(&self, attempts: u32, connections: usize) -> anyhow::Result<Client> {
         let persistence = RetryPolicy { attempts, despite_refusals: true };
         let options = rondel_client::Options { persistence, connections, ..self.options() };
-        self.client_of(self.hosts.resolve()?, options)
+        self.client_of(self.hosts.answering(&[])?, options)
     }
 
     fn client_of(&self, hosts: Vec<String>, options: rondel_client::Options) -> anyhow::Result<Client> {
         let client = Client::with_login(hosts, options, credentials::login()?.as_ref());
         Ok(client.with_rate_limit_waiter(self.waiter.get().cloned()))
+    }
+
+    /// Creates a standard bucket type, through the admin listener of the same cluster.
+    pub(super) async fn create_type(&self, name: &str, output: Output) -> anyhow::Result<()> {
+        let created =
+            standard_types::create(&self.client()?, &self.hosts.admin_hosts(&[]), name, output).await;
+        let created = created
+            .with_context(|| format!("there is no active bucket type `{name}`, and creating it failed"));
+        created
+            .advise(|| format!("an administrator can create it: `{}`", standard_types::create_command(name)))
+    }
+
+    /// Creates the type `strong` before its first write, but only in a cluster of `rondel dev`: the first consistent
+    /// type changes how a cluster restarts.
+    async fn prepare_type(&self, name: Option<&str>, output: Output) -> anyhow::Result<()> {
+        let may_create = name == Some(STRONG) && self.hosts.is_local_cluster();
+        if may_create && standard_types::is_missing(&self.client()?, STRONG).await {
+            self.create_type(STRONG, output).await?;
+        }
+        Ok(())
     }
 
     fn options(&self) -> rondel_client::Options {
@@ -169,7 +194,7 @@ impl Connection {
 struct Address {
     #[command(flatten)]
     object: ObjectArgs,
-    /// The bucket type [default: default]
+    /// The bucket type [default: default]. In a cluster of `rondel dev`, a write creates the consistent type `strong`
     #[arg(long = "type", value_name = "TYPE")]
     bucket_type: Option<String>,
 }
@@ -177,6 +202,14 @@ struct Address {
 impl Address {
     fn bucket_type(&self) -> Option<Bytes> {
         bucket_type(self.bucket_type.as_ref())
+    }
+
+    /// Returns the failure for a key without a value.
+    async fn not_found(&self, connection: &Connection, object: &ObjectNames) -> anyhow::Error {
+        let searched = self.bucket_type.as_deref();
+        let place = elsewhere::of_key(connection, object, searched, "get").await;
+        let advice = place.unwrap_or_else(|| empty_result::of_key(&object.key, searched));
+        failure_of(Kind::NotFound, format!("not found: {}", object.shown()), advice)
     }
 
     /// Returns the command-line arguments that name this object.
@@ -205,13 +238,20 @@ pub(super) fn quorum(text: &str) -> Result<QuorumArg, String> {
 pub(super) fn gave_up(Error { attempts, host, cause }: Error) -> anyhow::Error {
     let whom = if let ConnectionError::Connect { .. } = cause { String::new() } else { format!("{host}: ") };
     let times = if attempts > 1 { format!(" (the last of {attempts} attempts)") } else { String::new() };
-    let (kind, advice) = (kind_of(&cause), cause.advice());
+    let kind = kind_of(&cause);
+    let code = cause.code();
+    let advice = match cause {
+        ConnectionError::Connect { .. } if is_default_server(&host) => {
+            "start a local cluster with `rondel dev`, or name its directory with --dir, or another cluster with --url or --hosts"
+        }
+        _ => cause.advice(),
+    };
     let is_from_node = matches!(cause, ConnectionError::Server(_));
     let text = format!("{whom}{}{times}", message(&cause.into()));
 
     match kind {
         Kind::Unavailable if is_from_node => crate::failure::unavailable_at(host, text, advice),
-        _ => failure_of(kind, text, advice),
+        _ => failed_request(kind, code, text, advice),
     }
 }
 

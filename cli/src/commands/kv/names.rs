@@ -79,7 +79,16 @@ impl ObjectArgs {
     /// # Errors
     /// One of them is not Base64.
     pub(crate) fn names(&self) -> anyhow::Result<ObjectNames> {
-        Ok(ObjectNames { bucket: self.bucket.name()?, key: name(&self.key, self.key_base64)? })
+        self.names_with(&self.key)
+    }
+
+    /// Returns the names of this object, and of those with `more` keys in its bucket.
+    pub(super) fn all_names(&self, more: &[OsString]) -> anyhow::Result<Vec<ObjectNames>> {
+        [&self.key].into_iter().chain(more).map(|key| self.names_with(key)).collect()
+    }
+
+    fn names_with(&self, key: &OsStr) -> anyhow::Result<ObjectNames> {
+        Ok(ObjectNames { bucket: self.bucket.name()?, key: name(key, self.key_base64)? })
     }
 }
 
@@ -107,7 +116,7 @@ impl ObjectNames {
     }
 
     /// Returns the command-line arguments that name this object.
-    pub(super) fn words(&self) -> String {
+    pub(crate) fn words(&self) -> String {
         let word = |name: &[u8], flag: &str| match std::str::from_utf8(name) {
             Ok(text) if !text.chars().any(char::is_control) => shell_word(text),
             _ => format!("{flag} {}", BASE64.encode(name)),

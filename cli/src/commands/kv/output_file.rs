@@ -3,7 +3,7 @@
 //! Symbolic links are followed, and the replacement keeps the permissions of the file. Devices, FIFOs and open
 //! descriptors such as `/dev/stdout` cannot be replaced, and are written directly.
 
-use crate::failure::failure;
+use crate::{failure::failure, input::is_standard_stream, output::Output};
 use std::{
     fs::{self, File, Metadata, OpenOptions, Permissions},
     io::{self, ErrorKind, Seek, Write},
@@ -14,6 +14,20 @@ use tempfile::{Builder, TempPath};
 
 /// The longest chain of symbolic links that Linux follows.
 const LINKS_MAX: usize = 40;
+
+/// What other tools take after `--output`.
+const FORMAT_NAMES: [&str; 8] = ["json", "jsonl", "text", "table", "yaml", "csv", "tsv", "raw"];
+
+/// Returns the file that `--output` names, or `None` for standard output.
+pub(super) fn named(flag: Option<&Path>, output: Output) -> Option<&Path> {
+    let path = flag.filter(|path| !is_standard_stream(path))?;
+    if let Some(name) = path.to_str().filter(|name| FORMAT_NAMES.contains(&&*name.to_ascii_lowercase())) {
+        output.warn(format!(
+            "--output names a file, so this writes ./{name}; to print JSON, use --format json instead"
+        ));
+    }
+    Some(path)
+}
 
 /// A file that is being written. Dropping it without [`Self::commit`] discards what can be discarded.
 pub(super) struct OutputFile {

@@ -11,20 +11,21 @@ use super::{
 use crate::{
     commands::times::seconds,
     failure::{Advise, Kind, failure, failure_of},
+    input::{self, InputOrigin},
+    irreversible,
     output::{Output, Report, visible},
 };
 use anyhow::Context;
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use clap::Args;
-use rondel_client::Client;
+use rondel_client::{Client, ErrorCode};
 use rondel_proto::riak::{
     QuorumArg,
     messages::{RpbContent, RpbGetReq, RpbPair, RpbPutReq},
 };
 use serde::{Serialize, de::IgnoredAny};
 use std::{
-    fs::File,
     io::{self, IsTerminal, Read},
     path::PathBuf,
 };
@@ -40,7 +41,7 @@ const OPERANDS: &str = "The operands are BUCKET KEY VALUE";
 pub(crate) struct Options {
     /// The causal context of a read: replace what that read saw. Without it, existing values remain as siblings,
     /// and a consistent bucket accepts only a new key
-    #[arg(long, value_name = "BASE64")]
+    #[arg(long, value_name = "BASE64", conflicts_with = "if_absent")]
     context: Option<String>,
     /// Replace all existing values, as `rondel kv set` does
     #[arg(long, conflicts_with = "context")]
@@ -57,9 +58,12 @@ pub(crate) struct Write {
     /// The value [default: standard input; if that is empty, the key must hold no data]
     #[arg(conflicts_with = "file", allow_negative_numbers = true)]
     value: Option<String>,
-    /// Read the value from a file
+    /// Read the value from a file, or from standard input with `-`
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
+    /// Write only if the key has no value, and otherwise exit with 6. Only a consistent bucket checks this atomically
+    #[arg(long)]
+    if_absent: bool,
     /// The content type of the value [default: text/plain]
     #[arg(long, value_name = "TYPE")]
     content_type: Option<String>,
@@ -103,8 +107,18 @@ pub(super) async fn set(options: &Write, output: Output) -> anyhow::Result<()> {
 
 async fn write(options: &Write, vclock: Option<Bytes>, replace: bool, output: Output) -> anyhow::Result<()> {
     let object = options.address.object.names()?;
-    let value = value(options, &object, output)?;
+    let origin = (!io::stdin().is_terminal()).then(InputOrigin::detect).flatten();
+    // A dash is a value, except at the end of a pipe.
+    let given =
+        options.value.as_deref().filter(|value| *value != "-" || origin != Some(InputOrigin::Redirected));
+    let reads_implicitly = given.is_none() && options.file.is_none();
+    let is_shared = reads_implicitly && origin.is_some_and(|origin| origin != InputOrigin::Redirected);
+
+    let value = value(options, given, &object, output)?;
     let bytes = value.len();
+    let replace = replace && !options.if_absent;
+
+    options.connection.prepare_type(options.address.bucket_type.as_deref(), output).await?;
     let client = options.connection.client()?;
     let request = RpbPutReq {
         bucket: object.bucket.clone(),
@@ -123,6 +137,7 @@ async fn write(options: &Write, vclock: Option<Bytes>, replace: bool, output: Ou
         w: options.w.map(QuorumArg::to_wire),
         pw: options.pw.map(QuorumArg::to_wire),
         dw: options.dw.map(QuorumArg::to_wire),
+        if_none_match: options.if_absent.then_some(true),
         return_body: Some(true),
         timeout: options.connection.timeout_ms(),
         ttl_s: options.ttl,
@@ -130,10 +145,22 @@ async fn write(options: &Write, vclock: Option<Bytes>, replace: bool, output: Ou
         ..RpbPutReq::default()
     };
 
-    if bytes == 0 && options.value.is_none() && options.file.is_none() {
-        check_holds_no_data(&client, &request).await?;
+    if bytes == 0 && reads_implicitly {
+        check_holds_no_data(&client, &request, "standard input is empty", "'' stores an empty one").await?;
         output.warn(format!(
             "no value is given, and standard input is empty; storing an empty value under {}. {OPERANDS}",
+            spelled_out(&object)
+        ));
+    } else if is_shared && request.content.value.ends_with(b"\n") {
+        if origin == Some(InputOrigin::PartlyRead) {
+            let remedy =
+                "in a loop, put its variable in double quotes. `--file -` stores the rest of the input";
+            check_holds_no_data(&client, &request, "another command has read part of standard input", remedy)
+                .await?;
+        }
+        output.warn(format!(
+            "no value is given, so the rest of the script's input is stored under {}. If that is meant, add `--file -`; in a \
+             loop, put the value's variable in double quotes",
             spelled_out(&object)
         ));
     }
@@ -145,12 +172,24 @@ async fn write(options: &Write, vclock: Option<Bytes>, replace: bool, output: Ou
     });
     let words = options.address.words(&object);
     let answer = written.await.map_err(|error| match &request.vclock {
+        _ if options.if_absent
+            && (error.is_conflict() || error.code() == Some(ErrorCode::PreconditionFailed)) =>
+        {
+            failure_of(
+                Kind::Conflict,
+                format!("{} already exists; nothing was written", object.shown()),
+                format!("`rondel kv get {words}` shows its value"),
+            )
+        }
         _ if !error.is_conflict() => write_failed(error),
         _ if replace => contended(&object),
         Some(context) if !context.is_empty() => stale_context(&object, &words),
         _ => already_exists(&object, &words),
     })?;
 
+    if options.if_absent && token_of(answer.vclock.as_ref()).is_none() {
+        output.warn("in this bucket, two writes with --if-absent can both succeed; a consistent type such as --type strong admits one");
+    }
     if options.content_type.is_none() && is_json_container(&request.content.value) {
         output.note(
             "hint: the value looks like JSON, but was stored as text/plain; with `--content-type application/json`, \
@@ -174,8 +213,14 @@ fn is_json_container(value: &[u8]) -> bool {
         && serde_json::from_slice::<IgnoredAny>(value).is_ok()
 }
 
-/// Fails if the key has a value that is not empty. Empty input often comes from a failed command, and must not replace data.
-async fn check_holds_no_data(client: &Client, put: &RpbPutReq) -> anyhow::Result<()> {
+/// Fails if the key has a value that is not empty. Input that is in `doubt` often comes from a failed command or an unset
+/// variable, and must not replace data.
+async fn check_holds_no_data(
+    client: &Client,
+    put: &RpbPutReq,
+    doubt: &str,
+    remedy: &str,
+) -> anyhow::Result<()> {
     let request = RpbGetReq {
         bucket: put.bucket.clone(),
         key: put.key.clone().unwrap_or_default(),
@@ -191,8 +236,8 @@ async fn check_holds_no_data(client: &Client, put: &RpbPutReq) -> anyhow::Result
     }
     Err(failure_of(
         Kind::Usage,
-        "no value is given, standard input is empty, and the key holds data; nothing was stored",
-        "give the value after the bucket and the key; '' stores an empty one",
+        format!("no value is given, {doubt}, and the key holds data; nothing was stored"),
+        format!("give the value after the bucket and the key; {remedy}"),
     ))
 }
 
@@ -222,14 +267,30 @@ fn spelled_out(object: &ObjectNames) -> String {
     format!("the key `{}` in the bucket `{}`", visible(&object.key), visible(&object.bucket))
 }
 
-fn value(options: &Write, object: &ObjectNames, output: Output) -> anyhow::Result<Bytes> {
-    if let Some(value) = &options.value {
+fn value(
+    options: &Write,
+    given: Option<&str>,
+    object: &ObjectNames,
+    output: Output,
+) -> anyhow::Result<Bytes> {
+    if let Some(value) = given {
+        if value == "-" {
+            output.warn("storing a dash; to store standard input, give `--file -` or no value");
+        }
         return Ok(Bytes::copy_from_slice(value.as_bytes()));
     }
     if let Some(path) = &options.file {
-        let read = File::open(path).and_then(read_bounded);
+        let read = input::open(path).and_then(read_bounded);
         let read = read.with_context(|| format!("cannot read the value from {}", path.display()));
         return within_limit(read.advise(|| "give a file that this user can read".into())?);
+    }
+    if irreversible::is_typed_at_rondel_shell() {
+        let message = format!("no value is given for {}; nothing was stored", spelled_out(object));
+        return Err(failure_of(
+            Kind::Usage,
+            message,
+            format!("{OPERANDS}. To type the value on further lines, add `--file -`"),
+        ));
     }
     if io::stdin().is_terminal() {
         output.note(format!(

@@ -1,20 +1,26 @@
 //! `rondel kv query`: secondary index queries. Prints the matching keys in term order.
 
-use super::{Connection, bucket_type, gave_up, names::BucketArgs, stall::report_stalls};
+use super::{
+    Connection, bucket_type, elsewhere, empty_result, gave_up, names::BucketArgs, stall::report_stalls,
+};
 use crate::{
     failure::{Kind, failure_of},
-    output::{Output, Report, visible_lines},
+    lines::{LineArgs, LineStyle, Listed, Styled},
+    output::{Output, Report, one_line},
 };
 use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
 use rondel_client::{Client, Error, RetryPolicy};
 use rondel_import::text_or_base64;
-use rondel_proto::riak::messages::{IndexQueryType, RpbIndexReq, RpbIndexResp, RpbPair};
+use rondel_proto::riak::{
+    messages::{IndexQueryType, RpbIndexReq, RpbIndexResp, RpbPair},
+    range::RondelRangeReq,
+};
 use serde::Serialize;
 use std::{
     ffi::OsString,
-    io::{self, IsTerminal, Write},
+    io::{self, Write},
     os::unix::ffi::OsStrExt,
 };
 
@@ -36,7 +42,7 @@ pub(crate) struct Options {
     /// The last term of a range; integers are ordered numerically, other terms bytewise
     #[arg(allow_hyphen_values = true)]
     to: Option<OsString>,
-    /// Also print the terms
+    /// Also print the terms, before the keys
     #[arg(long)]
     terms: bool,
     /// Only terms that match this regular expression; for ranges of text
@@ -46,11 +52,13 @@ pub(crate) struct Options {
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     limit: Option<u32>,
     /// Continue a query that --limit cut short
-    #[arg(long, value_name = "TEXT")]
+    #[arg(long, visible_alias = "cursor", value_name = "TEXT")]
     continuation: Option<String>,
     /// The bucket type [default: default]
     #[arg(long = "type", value_name = "TYPE")]
     bucket_type: Option<String>,
+    #[command(flatten)]
+    lines: LineArgs,
     #[command(flatten)]
     connection: Connection,
 }
@@ -62,6 +70,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     options.check_range(output)?;
     let mut client = options.connection.client()?;
     let (mut request, mut left, mut has_begun) = (options.request()?, options.limit, false);
+    request.index = with_suffix(&client, &request.bucket, request.r#type.as_ref(), request.index).await;
     loop {
         request.max_results = Some(left.map_or(PAGE_MATCHES, |left| left.min(PAGE_MATCHES)));
         let found = report_stalls(
@@ -79,18 +88,55 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         let continuation = found.continuation.clone();
         let matches: Vec<_> = options.matches(found).collect();
         left = left.map(|left| left.saturating_sub(u32::try_from(matches.len()).unwrap_or(u32::MAX)));
-        output.report_all(matches)?;
+        let has_none = matches.is_empty() && !has_begun && options.continuation.is_none();
+        let style = options.lines.of_names();
+        output.report_all(matches.into_iter().map(|found| Styled(found, style)))?;
         match continuation {
+            None if has_none => {
+                options.report_no_match(&client, request, output).await;
+                return Ok(());
+            }
             None => return Ok(()),
             Some(text) if left == Some(0) => {
                 let continuation = String::from_utf8_lossy(&text).into_owned();
-                return Ok(output.report(&More { continuation })?);
+                return Ok(output.report(&More { cursor: continuation.clone(), continuation })?);
             }
             next => request.continuation = next,
         }
         has_begun = true;
         client = client.persisting(RetryPolicy { attempts: ATTEMPTS, despite_refusals: true });
     }
+}
+
+/// Completes the name of an index with `_bin` or `_int`, if only one of them has entries.
+pub(super) async fn with_suffix(
+    client: &Client,
+    bucket: &Bytes,
+    kind: Option<&Bytes>,
+    index: Bytes,
+) -> Bytes {
+    let name = index.to_ascii_lowercase();
+    if name.starts_with(b"$") || name.ends_with(b"_bin") || name.ends_with(b"_int") {
+        return index;
+    }
+
+    let [text, integers] = [b"_bin", b"_int"].map(|suffix| Bytes::from([&name[..], suffix].concat()));
+    match tokio::join!(has_entries(client, bucket, kind, &text), has_entries(client, bucket, kind, &integers))
+    {
+        (Some(true), Some(false)) => text,
+        (Some(false), Some(true)) => integers,
+        _ => index,
+    }
+}
+
+/// Returns `None` if the servers do not tell.
+async fn has_entries(client: &Client, bucket: &Bytes, kind: Option<&Bytes>, index: &Bytes) -> Option<bool> {
+    let mut first = RondelRangeReq::default();
+    first.bucket = bucket.clone();
+    first.r#type = kind.cloned();
+    first.index = Some(index.clone());
+    first.limit = Some(1);
+    Some(!client.read_range(&first).await.ok()?.results.is_empty())
 }
 
 /// A page of an index.
@@ -108,6 +154,27 @@ pub(super) async fn page(client: &Client, request: &RpbIndexReq) -> Result<RpbIn
 }
 
 impl Options {
+    async fn report_no_match(&self, client: &Client, request: RpbIndexReq, output: Output) {
+        if self.to.is_none() && self.from.as_bytes().ends_with(b"*") {
+            return output.warn("nothing found: a term has no wildcards; try `rondel kv range BUCKET --index FIELD --prefix TEXT`");
+        }
+
+        let named_type = self.bucket_type.as_deref();
+        let bucket = &request.bucket;
+        if !elsewhere::has_keys(client, named_type.unwrap_or("default"), bucket, b"").await {
+            let cause = empty_result::of_keys(bucket, named_type, b"");
+            return elsewhere::report_no_keys(&self.connection, (bucket, b""), named_type, cause, output)
+                .await;
+        }
+
+        if has_entries(client, bucket, request.r#type.as_ref(), &request.index).await == Some(false) {
+            output.hint(format!(
+                "no object of the bucket has an entry in `{}`; `kv set --index` and `kv import --index` add entries",
+                one_line(&self.index)
+            ));
+        }
+    }
+
     /// Warns of a range that cannot match anything. A term may begin with a hyphen, so a misspelt flag arrives here too.
     fn check_range(&self, output: Output) -> anyhow::Result<()> {
         let Some(to) = &self.to else { return Ok(()) };
@@ -172,29 +239,23 @@ struct Match {
     term: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     term_base64: Option<String>,
-    /// The entry's line in text output.
+    /// The fields of its line in text output.
     #[serde(skip)]
-    line: Vec<u8>,
+    fields: Vec<Vec<u8>>,
 }
 
 impl Match {
     fn new(term: &[u8], of: &[u8], shows_term: bool) -> Self {
         let (key, key_base64) = text_or_base64(of);
-        let line = if shows_term { [term, b"\t", of].concat() } else { of.to_vec() };
+        let fields = shows_term.then_some(term).into_iter().chain([of]).map(<[u8]>::to_vec).collect();
         let (term, term_base64) = text_or_base64(term);
-        Self { key, key_base64, term, term_base64, line }
+        Self { key, key_base64, term, term_base64, fields }
     }
 }
 
-impl Report for Match {
-    const IS_VERBATIM: bool = true;
-
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        if io::stdout().is_terminal() {
-            return writeln!(out, "{}", visible_lines(&self.line).replace('\n', "\\n"));
-        }
-        out.write_all(&self.line)?;
-        writeln!(out)
+impl Listed for Match {
+    fn lines(&self, style: LineStyle, out: &mut dyn Write) -> io::Result<()> {
+        style.write(&Vec::from_iter(self.fields.iter().map(Vec::as_slice)), out)
     }
 }
 
@@ -202,6 +263,8 @@ impl Report for Match {
 #[derive(Serialize)]
 struct More {
     continuation: String,
+    /// The same, as `rondel kv range` calls it.
+    cursor: String,
 }
 
 impl Report for More {

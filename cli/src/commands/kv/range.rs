@@ -1,10 +1,16 @@
 //! `rondel kv range`: the keys, values or count of a range, in either direction.
 
 use super::{
-    BucketArgs, Connection, JsonNames, ObjectNames, ObjectReport, PrefixArgs, bucket_type, empty_result,
-    gave_up, get::distinct, query::ATTEMPTS, stall::report_stalls,
+    BucketArgs, Connection, JsonNames, ObjectNames, ObjectReport, PrefixArgs, bucket_type, elsewhere,
+    empty_result, gave_up,
+    get::distinct,
+    query::{ATTEMPTS, with_suffix},
+    stall::report_stalls,
 };
-use crate::output::{Output, Report, visible};
+use crate::{
+    lines::{LineArgs, LineStyle, Listed, Styled},
+    output::{Output, Report, visible},
+};
 use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
@@ -51,7 +57,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     limit: Option<u32>,
     /// Continue a range that --limit cut short
-    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    #[arg(long, visible_alias = "continuation", value_name = "TEXT", allow_hyphen_values = true)]
     cursor: Option<String>,
     /// Also print the values, one line for each sibling
     #[arg(long)]
@@ -63,6 +69,8 @@ pub(crate) struct Options {
     #[arg(long = "type", value_name = "TYPE")]
     bucket_type: Option<String>,
     #[command(flatten)]
+    lines: LineArgs,
+    #[command(flatten)]
     connection: Connection,
 }
 
@@ -71,6 +79,9 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     options.connection.wait_for_rate_limits(output);
     let mut client = options.connection.client()?;
     let mut request = options.request()?;
+    if let Some(index) = request.index.take() {
+        request.index = Some(with_suffix(&client, &request.bucket, request.r#type.as_ref(), index).await);
+    }
 
     let mut count = 0;
     loop {
@@ -80,7 +91,10 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
             0 => page.map_err(gave_up)?,
             _ => page.map_err(gave_up).context("the range was interrupted, and some results are missing")?,
         };
-        output.report_all(page.results.into_iter().map(|result| RangeRow::new(&request.bucket, result)))?;
+        let style = options.lines.of_values();
+        output.report_all(
+            page.results.into_iter().map(|result| Styled(RangeRow::new(&request.bucket, result), style)),
+        )?;
 
         count += page.count;
         request.cursor = page.cursor;
@@ -95,7 +109,22 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     output.report_all(options.count.then_some(RangeCount { count }))?;
     // The last page of a range may be empty.
     if count == 0 && options.cursor.is_none() {
-        output.hint(empty_result::of_range(&request, options.bucket_type.as_deref()));
+        let named_type = options.bucket_type.as_deref();
+        let cause = empty_result::of_range(&request, named_type);
+        let prefix = request.prefix.as_deref().filter(|_| request.index.is_none()).unwrap_or_default();
+        match elsewhere::has_keys(&client, named_type.unwrap_or("default"), &request.bucket, prefix).await {
+            true => output.hint(cause),
+            false => {
+                elsewhere::report_no_keys(
+                    &options.connection,
+                    (&request.bucket, prefix),
+                    named_type,
+                    cause,
+                    output,
+                )
+                .await
+            }
+        }
     }
     if options.count && request.limit == Some(0) {
         output.hint("counting stopped at --limit; leave it out to count the whole range");
@@ -155,17 +184,13 @@ impl RangeRow {
     }
 }
 
-impl Report for RangeRow {
-    // Each column is escaped by itself, so that stored data can forge neither a line nor a column.
-    const IS_VERBATIM: bool = true;
-
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        let key = visible(&self.result.key);
-        let term = self.result.term.as_ref().map(|term| format!("\t{}", visible(term))).unwrap_or_default();
-        let Some(object) = &self.result.object else { return writeln!(out, "{key}{term}") };
+impl Listed for RangeRow {
+    fn lines(&self, style: LineStyle, out: &mut dyn Write) -> io::Result<()> {
+        let names = Vec::from_iter([&self.result.key[..]].into_iter().chain(self.result.term.as_deref()));
+        let Some(object) = &self.result.object else { return style.write(&names, out) };
 
         for sibling in distinct(&object.content).iter().filter(|sibling| sibling.deleted != Some(true)) {
-            writeln!(out, "{key}{term}\t{}", visible(&sibling.value))?;
+            style.write(&[&names[..], &[&sibling.value[..]]].concat(), out)?;
         }
         Ok(())
     }

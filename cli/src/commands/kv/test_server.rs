@@ -196,8 +196,10 @@ fn answer(frame: &pbc::Frame, contents: &mut Contents, out: &mut BytesMut) -> Co
             return stream(contents, &pbc::decode(frame.payload.clone()).unwrap(), out);
         }
         Some(Code::RpbPutReq) => return put(contents, pbc::decode(frame.payload.clone()).unwrap(), out),
-        // Like a server of an older release, it knows no batches. It has no bucket properties either.
-        None | Some(Code::RpbGetBucketReq) => pbc::put_error(out, &RiakError::UnknownCode(frame.code)),
+        // Like a server of an older release, it knows no batches. It has no bucket properties or indexes either.
+        None | Some(Code::RpbGetBucketReq | Code::RpbIndexReq) => {
+            pbc::put_error(out, &RiakError::UnknownCode(frame.code))
+        }
         other => panic!("{other:?}"),
     }
     ControlFlow::Continue(())

@@ -3,6 +3,8 @@
 use super::{
     Address, Connection, gave_up,
     names::{JsonNames, ObjectNames},
+    token_of,
+    touch::{TouchOutcome, touch},
 };
 use crate::{
     commands::times::seconds,
@@ -47,17 +49,19 @@ struct Life {
 }
 
 fn life(text: &str) -> Result<Life, String> {
-    if text.eq_ignore_ascii_case("none") {
+    if ["none", "off", "never"].iter().any(|word| text.eq_ignore_ascii_case(word)) {
         return Ok(Life { seconds: None });
     }
-    Ok(Life { seconds: Some(seconds(text)?) })
+    Ok(Life {
+        seconds: Some(seconds(text).map_err(|why| format!("{why}; `none` removes the time to live"))?),
+    })
 }
 
 /// Changes the TTL if requested, and prints the remaining time.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let (client, names) = (options.connection.client()?, options.address.object.names()?);
     if let Some(life) = options.life {
-        options.live(&client, &names, life).await?;
+        options.change(&client, &names, life, output).await?;
     }
     let (content, _) = options.read(&client, &names, true).await?;
     let left_s = content.expires_at_ms.map(|at_ms| at_ms.saturating_sub(rt::unix_ms()).div_ceil(1000));
@@ -88,11 +92,7 @@ impl Options {
         let answer: RpbGetResp = client.call(&request).await.map_err(gave_up)?;
         match &answer.content[..] {
             [only] => Ok((only.clone(), answer)),
-            [] => Err(failure_of(
-                Kind::NotFound,
-                format!("not found: {}", names.shown()),
-                "it may have expired; `rondel kv list BUCKET` lists the keys",
-            )),
+            [] => Err(self.address.not_found(&self.connection, names).await),
             several => Err(failure_of(
                 Kind::SeveralValues,
                 format!("{} has {} siblings, each with its own TTL", names.shown(), several.len()),
@@ -101,8 +101,35 @@ impl Options {
         }
     }
 
-    /// Rewrites the value with a new TTL, on condition that it has not been modified.
-    async fn live(&self, client: &Client, names: &ObjectNames, life: Life) -> anyhow::Result<()> {
+    async fn change(
+        &self,
+        client: &Client,
+        names: &ObjectNames,
+        life: Life,
+        output: Output,
+    ) -> anyhow::Result<()> {
+        // As in the clients, only a write removes an expiry.
+        let Some(ttl_s) = life.seconds else { return self.rewrite(client, names, life).await };
+
+        let (head, RpbGetResp { vclock, .. }) = self.read(client, names, true).await?;
+        if token_of(vclock.as_ref()).is_some() {
+            return self.rewrite(client, names, life).await;
+        }
+
+        let bucket_type = self.address.bucket_type.as_deref().unwrap_or("default");
+        match touch(&self.connection, bucket_type, names, head.vtag(), ttl_s).await? {
+            TouchOutcome::Renewed => Ok(()),
+            TouchOutcome::NotFound => Err(self.address.not_found(&self.connection, names).await),
+            TouchOutcome::Unsupported => {
+                self.rewrite(client, names, life).await?;
+                output.warn("no HTTP listener took a touch, so the value was written again, which can undo a concurrent delete");
+                Ok(())
+            }
+        }
+    }
+
+    /// Rewrites the value with a new TTL, on condition that it has not been modified. A consistent bucket checks that atomically.
+    async fn rewrite(&self, client: &Client, names: &ObjectNames, life: Life) -> anyhow::Result<()> {
         for attempt in 1.. {
             let (content, RpbGetResp { vclock, .. }) = self.read(client, names, false).await?;
             let request = RpbPutReq {

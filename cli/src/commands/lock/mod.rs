@@ -102,7 +102,7 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
 impl Options {
     async fn run(&self, output: Output) -> anyhow::Result<()> {
         let began = rt::now();
-        let hosts = self.hosts.resolve_beside(&self.admin)?;
+        let hosts = self.hosts.answering(&self.admin)?;
         let failures_max = hosts.len() * FAILURES_PER_HOST;
         let client = self.client(hosts)?;
         let attempts = u32::try_from(failures_max).unwrap_or(u32::MAX);

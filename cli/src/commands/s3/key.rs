@@ -93,6 +93,11 @@ pub(super) async fn run(command: Command, output: Output) -> anyhow::Result<()> 
 
 /// Durably adds a random key to the key file at `path`, which need not exist.
 pub(crate) fn generate(path: &Path) -> anyhow::Result<GeneratedKey> {
+    if crate::input::is_standard_stream(path) {
+        let advice = "name a file, which the command creates or appends to";
+        return Err(crate::failure::failure("a secret key is never printed", advice));
+    }
+
     append_key(path)
         .with_context(|| format!("cannot add a key to {}", path.display()))
         .advise(|| "name a writable key file in UTF-8, or a new file in an existing directory".into())

@@ -11,7 +11,6 @@ use clap::Args;
 use rondel_admin::api::search::{Schema, SchemaNames};
 use serde_json::{Value, json};
 use std::{
-    fs::File,
     io::{self, IsTerminal as _, Read as _, Write},
     path::{Path, PathBuf},
 };
@@ -57,7 +56,7 @@ pub(super) async fn run(
 
 fn read(path: &Path) -> anyhow::Result<String> {
     let (mut xml, shown) = (Vec::new(), path.display());
-    let read = File::open(path)
+    let read = crate::input::open(path)
         .and_then(rondel_import::decode_text)
         .and_then(|text| text.take(FILE_BYTES_MAX + 1).read_to_end(&mut xml));
     if read.with_context(|| format!("cannot read {shown}"))? as u64 > FILE_BYTES_MAX {

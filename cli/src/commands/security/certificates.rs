@@ -14,10 +14,7 @@ use rondel_admin::api::{
     security::{Certificate, CertificateRequest, RevokeCertificate},
 };
 use rondel_pki::PemFile;
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 #[derive(Args, Debug)]
 #[command(group(ArgGroup::new("which").required(true)))]
@@ -97,5 +94,5 @@ pub(super) async fn revoke(Revoke { name, file, all, hosts }: Revoke, output: Ou
 
 /// Returns the first certificate of a file in Base64. A private key in the file stays on this machine.
 fn leaf(path: &Path) -> anyhow::Result<String> {
-    Ok(BASE64_STANDARD.encode(&PemFile::parse(&fs::read(path)?)?.certificates()?[0]))
+    Ok(BASE64_STANDARD.encode(&PemFile::parse(&crate::input::read(path)?)?.certificates()?[0]))
 }

@@ -10,7 +10,6 @@ use anyhow::Context as _;
 use clap::Args;
 use rondel_admin::api::access_keys::{AccessKeys, AddKey, DeleteKey, NewKey};
 use std::{
-    fs::File,
     io::{self, Read, Write},
     path::PathBuf,
 };
@@ -48,7 +47,7 @@ pub(crate) struct Delete {
 pub(super) async fn add(options: Add, output: Output) -> anyhow::Result<()> {
     let secret = match (&options.secret_file, options.secret_stdin) {
         (Some(path), _) => {
-            let secret = File::open(path).map_err(anyhow::Error::from).and_then(read_secret);
+            let secret = crate::input::open(path).map_err(anyhow::Error::from).and_then(read_secret);
             Some(secret.with_context(|| format!("cannot read the secret from {}", path.display()))?)
         }
         (None, true) => Some(read_secret(io::stdin().lock()).context("cannot read the secret")?),

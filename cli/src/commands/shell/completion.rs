@@ -88,15 +88,22 @@ impl Words {
     }
 }
 
-/// Normalises a line's words: removes a leading `rondel`, and adds `kv` before a bare `kv` subcommand.
+/// Normalises a line's words: removes a leading `rondel`, lowers the case of the command, and adds `kv` before a bare `kv` subcommand.
 pub(super) fn with_kv(root: &Command, words: &[String]) -> Vec<String> {
     let words = words.strip_prefix(&["rondel".to_owned()]).unwrap_or(words);
-    let is_of_kv = words.first().is_some_and(|first| {
-        let kv = root.find_subcommand("kv");
-        root.find_subcommand(first).is_none() && kv.is_some_and(|kv| kv.find_subcommand(first).is_some())
-    });
-    let kv = is_of_kv.then(|| "kv".to_owned());
-    kv.into_iter().chain(words.iter().cloned()).collect()
+    let Some((first, rest)) = words.split_first() else { return Vec::new() };
+    let name = first.to_ascii_lowercase();
+    // Redis's `SET KEY VALUE` would store an empty value. It stays an error, which names the operands.
+    let lacks_value = name != *first && ["set", "put"].contains(&&*name) && rest.len() < 3;
+    let is_of_kv =
+        !lacks_value && root.find_subcommand("kv").is_some_and(|kv| kv.find_subcommand(&name).is_some());
+
+    match root.find_subcommand(&name) {
+        Some(_) if name == "help" => [vec![name], with_kv(root, rest)].concat(),
+        Some(_) => [&[name], rest].concat(),
+        None if is_of_kv => [&["kv".to_owned(), name], rest].concat(),
+        None => words.to_vec(),
+    }
 }
 
 /// Returns the subcommand that `words` name, and their number of positional arguments.

@@ -64,7 +64,9 @@ fn interact(runner: &Runner) -> anyhow::Result<()> {
     if let Some(path) = &history {
         // The history file does not exist on first use.
         let _ = editor.load_history(path);
-        runner.output.note("Tab completes commands and buckets, `help` lists them, Ctrl-D exits");
+        runner
+            .output
+            .note("`help` lists the commands, and `kv` can be left out. Tab completes, Ctrl-D exits");
     }
     loop {
         let line = match editor.readline(PROMPT) {
@@ -158,7 +160,7 @@ impl Runner {
         if line.is_empty() || line.starts_with('#') {
             return Outcome::Blank;
         }
-        if ["exit", "quit"].contains(&line) {
+        if ["exit", "quit"].contains(&&*line.to_ascii_lowercase()) {
             return Outcome::Exit;
         }
         let words = split::split(line).map_err(anyhow::Error::from);

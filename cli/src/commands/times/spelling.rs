@@ -3,12 +3,13 @@
 const MONTHS: [&str; 12] =
     ["JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC"];
 const WEEKDAYS: [&str; 7] = ["MON", "TUE", "WED", "THU", "FRI", "SAT", "SUN"];
-const UNITS: [(&str, &[&str]); 5] = [
+const UNITS: [(&str, &[&str]); 6] = [
     ("s", &["sec", "second"]),
     ("m", &["min", "minute"]),
     ("h", &["hr", "hour"]),
     ("d", &["day"]),
     ("w", &["week"]),
+    ("y", &["yr", "year"]),
 ];
 
 /// Splits a duration such as `1h30m` or `10 minutes` into terms such as `1h`. Other text stays as it is.

@@ -1,17 +1,19 @@
-//! `rondel kv export`: writes a bucket's objects as JSON Lines or CSV, one record per sibling, with all metadata.
+//! `rondel kv export`: writes a bucket's objects as JSON or as a table, one record per sibling, with all metadata.
 //! Tombstones are omitted, and a CRDT is one record.
 //!
 //! Rondel streams the objects ([`BucketWalk`]). Riak's stream shows a single replica, so there the export lists the keys and
 //! then reads each one, as it does for CRDTs.
 
+mod format;
+mod rows;
 mod writer;
 
 use super::{
-    Connection, LISTING_MS, bucket_type, empty_result,
+    Connection, LISTING_MS, bucket_type, elsewhere, empty_result,
     keys::KeyWriter,
     kind_of,
     names::BucketArgs,
-    output_file::OutputFile,
+    output_file::{self, OutputFile},
     source::{self, BucketSource},
     stall::report_stalls,
     walk::{BucketWalk, WalkOutcome},
@@ -24,6 +26,7 @@ use crate::{
 use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
+use format::{FileFormat, Syntax};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use rondel_client::Client;
 use rondel_proto::riak::{
@@ -53,12 +56,20 @@ pub(crate) struct Options {
     /// The bucket type [default: default]
     #[arg(long = "type", value_name = "TYPE")]
     bucket_type: Option<String>,
-    /// Write to a file, which is replaced only once the export is complete [default: standard output]
+    /// Write to a file, which is replaced only once the export is complete. Its name chooses the format: .jsonl, .json,
+    /// .csv or .tsv, and then .gz or .zst to compress it [default: standard output]
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Write CSV instead of JSON Lines [default: if --output ends in .csv]
+    /// Write each value as a row, with the fields of its JSON as columns: the reverse of `import --key-column` [default:
+    /// records with all metadata, which `import` restores exactly]
+    #[arg(long)]
+    rows: bool,
+    /// Write CSV instead of JSON Lines
     #[arg(long)]
     csv: bool,
+    /// Write TSV instead of JSON Lines
+    #[arg(long, conflicts_with = "csv")]
+    tsv: bool,
     /// Write the objects in any order, which is faster for a large bucket [default: key order]
     #[arg(long)]
     unordered: bool,
@@ -76,7 +87,8 @@ pub(crate) struct Options {
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     options.connection.wait_for_rate_limits(output);
 
-    let totals = match &options.output {
+    options.file_format().warning.into_iter().for_each(|warning| output.warn(warning));
+    let totals = match output_file::named(options.output.as_deref(), output) {
         Some(path) => export_to_file(options, path, output).await?,
         None => export(options, &mut record_output(), output).await?,
     };
@@ -86,8 +98,14 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
 
 async fn export_to_file(options: &Options, path: &Path, output: Output) -> anyhow::Result<Totals> {
     let mut file = OutputFile::create(path)?;
+    let write = async |file: &mut OutputFile| {
+        format::compressed(options.file_format().compression, file, async |out| {
+            export(options, out, output).await
+        })
+        .await
+    };
     let Some(previous_bytes) = file.previous_bytes() else {
-        return export(options, &mut file, output).await;
+        return Box::pin(write(&mut file)).await;
     };
     let unchanged = format!("{} is unchanged", path.display());
     // Returning removes the temporary file. SIGHUP is left alone, so that `nohup` keeps working.
@@ -96,7 +114,7 @@ async fn export_to_file(options: &Options, path: &Path, output: Output) -> anyho
         biased;
         _ = interrupt.recv() => None,
         _ = terminate.recv() => None,
-        totals = export(options, &mut file, output) => Some(totals),
+        totals = Box::pin(write(&mut file)) => Some(totals),
     };
     let interrupted = || Err(failure_of(Kind::Interrupted, "interrupted", "run the same command again"));
     let totals = exported.unwrap_or_else(interrupted).with_context(|| unchanged.clone())?;
@@ -114,7 +132,8 @@ async fn export_to_file(options: &Options, path: &Path, output: Output) -> anyho
 async fn export(options: &Options, out: &mut dyn Write, output: Output) -> anyhow::Result<Totals> {
     let source = &options.source(output).await?;
     let bucket = &source.bucket;
-    let is_on_terminal = options.output.is_none() && io::stdout().is_terminal();
+    let is_on_terminal =
+        options.output.as_deref().is_none_or(crate::input::is_standard_stream) && io::stdout().is_terminal();
     let progress = Progress::new("objects", None, output.is_json() || is_on_terminal);
     let mut writer = RecordWriter::new(options.format(bucket), out, &progress)?;
     let answers = Cell::new(0);
@@ -132,7 +151,9 @@ async fn export(options: &Options, out: &mut dyn Write, output: Output) -> anyho
 
     let totals = writer.finish()?;
     if totals.objects == 0 {
-        output.hint(empty_result::of_keys(bucket, options.bucket_type.as_deref(), b""));
+        let named_type = options.bucket_type.as_deref();
+        let cause = empty_result::of_keys(bucket, named_type, b"");
+        elsewhere::report_no_keys(&options.connection, (bucket, b""), named_type, cause, output).await;
     }
     Ok(totals)
 }
@@ -255,12 +276,17 @@ fn read_failure(source: &BucketSource, key: &[u8], error: &rondel_client::Error)
 }
 
 impl Options {
+    fn file_format(&self) -> FileFormat {
+        let flag = self.csv.then_some(Syntax::Csv).or(self.tsv.then_some(Syntax::Tsv));
+        FileFormat::choose(flag, self.output.as_deref())
+    }
+
     fn format(&self, bucket: &Bytes) -> RecordFormat {
-        let extension = self.output.as_deref().and_then(Path::extension);
         RecordFormat {
             bucket_type: self.bucket_type.clone().filter(|name| name.as_bytes() != rondel_kv::DEFAULT_TYPE),
             bucket: bucket.clone(),
-            is_csv: self.csv || extension.is_some_and(|extension| extension.eq_ignore_ascii_case("csv")),
+            syntax: self.file_format().syntax,
+            has_rows: self.rows,
         }
     }
 

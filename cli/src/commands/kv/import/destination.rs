@@ -22,7 +22,7 @@ pub(super) struct Destination {
     default_bucket: Option<String>,
     /// The bucket type of all records; without it, a file that names a type other than `default` is refused
     #[arg(long = "type", value_name = "TYPE", value_parser = NonEmptyStringValueParser::new())]
-    bucket_type: Option<String>,
+    pub(super) bucket_type: Option<String>,
 }
 
 impl Destination {

@@ -24,6 +24,10 @@ pub(super) fn describe(error: &RecordError) -> String {
     }
 }
 
+/// The advice for a file that is a single JSON object.
+pub(super) const UNWRAP_ROWS: &str = "if the rows are inside this one object, take them out first: `jq .data FILE` for a list in \
+    its field `data`, or `jq 'to_entries | map(.value + {id: .key})' FILE` for rows by their keys; pipe that into `rondel kv import -`";
+
 /// Converts an error that ends the reading into the command's failure, with advice.
 pub(super) fn read_failure(error: ReadError) -> anyhow::Error {
     let message = match &error {

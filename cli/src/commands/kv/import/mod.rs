@@ -9,7 +9,9 @@
 
 mod batches;
 mod destination;
+mod dry_run;
 mod errors;
+mod indexes;
 mod mismatches;
 mod reading;
 mod report;
@@ -21,19 +23,21 @@ mod writer;
 use super::{Connection, gave_up, stall::report_stalls};
 use crate::{
     commands::{progress::Progress, times::seconds},
-    failure::{Advise, Kind, advice, failure, failure_of, kind},
+    failure::{Advise, Kind, advice, failure, failure_of, kind, with_advice},
     output::{Output, counted},
     rt,
 };
 use bytes::Bytes;
 use clap::Args;
 use destination::Destination;
+use dry_run::DryRun;
 use futures_util::future::join_all;
+use indexes::IndexRule;
 use mismatches::{Mismatch, Mismatches};
 use reading::QueuedRecord;
 use report::{Failures, ImportReport};
 use rondel_client::Error;
-use rondel_import::{CrdtValue, Encoding, FieldNames, Item, Row, TypeInference};
+use rondel_import::{CrdtValue, Encoding, FieldNames, Item, RecordError, Row, TypeInference};
 use rondel_proto::riak::{
     QuorumArg,
     messages::{RpbContent, RpbPutReq},
@@ -76,6 +80,13 @@ pub(crate) struct Options {
     /// integer, number, decimal-comma or boolean [default: cells stay strings]
     #[arg(long, value_name = "TYPES", requires = "key_column", value_delimiter = ',', value_parser = TypeRule::parse)]
     types: Vec<TypeRule>,
+    /// Index a column for `rondel kv query`: `city` fills the index city_bin, `age_int` that of the integers in `age`, and
+    /// `town_bin=city` names both; may be repeated
+    #[arg(long, value_name = "COLUMN", requires = "key_column", value_delimiter = ',', value_parser = IndexRule::parse)]
+    index: Vec<IndexRule>,
+    /// Read and check the file, and write nothing
+    #[arg(long, conflicts_with = "verify")]
+    dry_run: bool,
     /// Treat quotes in CSV or TSV as literal text, as in database dumps
     #[arg(long)]
     no_quotes: bool,
@@ -135,6 +146,15 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         false => gave_up(error).context("no server can be reached"),
     })?;
     let started = rt::now();
+    let bucket_type = options.destination.bucket_type.as_deref();
+    let mut dry_run = None;
+    if options.dry_run {
+        dry_run =
+            Some(DryRun::new(&first, bucket_type, options.connection.hosts.is_local_cluster()).await?.into());
+    } else if !options.verify {
+        options.connection.prepare_type(bucket_type, output).await?;
+    }
+
     let connections = usize::from(options.concurrency).min(CONNECTIONS_MAX);
     let writer =
         Writer::new(&options.connection.busy_client(options.attempts, connections)?, options.attempts);
@@ -143,6 +163,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     let import = Import {
         options,
         output,
+        dry_run,
         passed_ms,
         started,
         rows: Mutex::new(reading::start(file, options, output)?),
@@ -161,6 +182,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         ignored_columns: RefCell::default(),
         type_sample: RefCell::default(),
         warned_of_bucket: Cell::new(false),
+        lacks_record_fields: Cell::new(false),
         failures: Failures::default(),
         first_failed: Cell::new(u64::MAX),
         bytes: Cell::new(0),
@@ -201,6 +223,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
 struct Import<'a> {
     options: &'a Options,
     output: Output,
+    dry_run: Option<RefCell<DryRun>>,
     /// The cluster's time at `started`.
     passed_ms: u64,
     started: Instant,
@@ -224,6 +247,8 @@ struct Import<'a> {
     /// The column types of the first rows that were stored without `--types`.
     type_sample: RefCell<TypeInference>,
     warned_of_bucket: Cell<bool>,
+    /// Whether a JSON object has had other fields than expected.
+    lacks_record_fields: Cell<bool>,
     failures: Failures,
     /// The lowest number of a record that has failed, or `u64::MAX`.
     first_failed: Cell<u64>,
@@ -271,6 +296,8 @@ impl Import<'_> {
         let item = match item {
             Ok(item) => item,
             Err(error) => {
+                self.lacks_record_fields
+                    .set(matches!(error, RecordError::NoKey { .. } | RecordError::UnknownField(_)));
                 self.fail(number, *line, &errors::describe(error));
                 return true;
             }
@@ -316,8 +343,6 @@ impl Import<'_> {
 
     /// Leaves out a record that has expired, and returns whether it did. Writing it would only delete the stored value.
     fn skip_if_expired(&self, number: u64, line: u64, item: &Item) -> bool {
-        let passed =
-            Duration::from_millis(self.passed_ms) + rt::now().saturating_duration_since(self.started);
         match item.content.expires_at_ms.filter(|_| self.options.ttl.is_none()) {
             Some(..PLAUSIBLE_MS_MIN) => {
                 self.fail(
@@ -326,7 +351,7 @@ impl Import<'_> {
                     "it expired before 1974: `expires_at_ms` takes milliseconds, not seconds",
                 );
             }
-            Some(at_ms) if Duration::from_millis(at_ms) <= passed => self.expired.update(|count| count + 1),
+            Some(at_ms) if at_ms <= self.now_ms() => self.expired.update(|count| count + 1),
             _ => return false,
         }
         true
@@ -386,8 +411,10 @@ impl Import<'_> {
             done = mismatches.first().map_or(done, |first| done.min(first.number));
         }
         self.failures.sum_up(self.output);
+        self.dry_run.iter().for_each(|dry_run| dry_run.borrow().warn_of_repeats(self.output));
         let report = ImportReport {
             verified: self.options.verify,
+            dry_run: self.options.dry_run,
             imported: self.imported.get(),
             failed: self.failures.count(),
             existing: self.existing.get(),
@@ -409,6 +436,7 @@ impl Import<'_> {
                 advice(&error).filter(|advice| !advice.is_empty()).map(|advice| format!("{advice}; then "));
             let first = first.unwrap_or_default();
             return Err(error).advise(|| match done {
+                _ if self.options.dry_run => format!("{first}run the same command again"),
                 0 => format!("{first}run the same command again"),
                 done if done == self.options.skip => format!(
                     "{first}run the command again; --skip leaves out records, not lines, so keep it only if an earlier \
@@ -417,20 +445,31 @@ impl Import<'_> {
                 done => format!("{first}run the same command with --skip {done}: that many records are done"),
             });
         }
-        report.outcome(self.options.replace)
+        match report.outcome(self.options.replace) {
+            Err(error) if self.lacks_record_fields.get() && report.failed + report.imported == 1 => {
+                Err(with_advice(error, errors::UNWRAP_ROWS.into()))
+            }
+            outcome => outcome,
+        }
     }
 
     /// Writes or verifies one record.
     async fn import(&self, writer: &Writer, bucket: Bytes, item: &Item) -> Result<Outcome, ImportFailure> {
-        let put = self.put(bucket, item);
+        let mut put = self.put(bucket, item);
+        put.content.indexes.extend(
+            indexes::entries(&self.options.index, &item.content.value).map_err(ImportFailure::Record)?,
+        );
         let (r, replace) = (self.options.r.map(QuorumArg::to_wire), self.options.replace);
         let crdt = CrdtValue::of_content(&item.content)
             .map_err(|error| ImportFailure::Record(errors::describe(&error)))?;
-        let done = if let Some(value) = crdt {
+        let done = if let Some(dry_run) = &self.dry_run {
+            dry_run.borrow_mut().check(&put, crdt.as_ref()).map_err(ImportFailure::Record)?;
+            Ok(Ok(Outcome::Stored(1)))
+        } else if let Some(value) = crdt {
             writer.assign(&put, &value, self.options).await
         } else if self.options.verify {
             let found = writer.read(write::read_of(&put, r)).await;
-            found.map(|found| write::compare(&put, &found.content).map(Outcome::Stored))
+            found.map(|found| write::compare(&put, &found.content, self.now_ms()).map(Outcome::Stored))
         } else {
             writer.write(put, replace).await.map(Ok)
         };
@@ -442,6 +481,12 @@ impl Import<'_> {
             Err(error) if error.is_refusal() => Err(ImportFailure::Record(error.cause.to_string())),
             Err(error) => Err(ImportFailure::Servers(error)),
         }
+    }
+
+    /// The cluster's time.
+    fn now_ms(&self) -> u64 {
+        let elapsed = rt::now().saturating_duration_since(self.started);
+        self.passed_ms.saturating_add(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX))
     }
 
     fn put(&self, bucket: Bytes, item: &Item) -> RpbPutReq {

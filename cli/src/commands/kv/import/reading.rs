@@ -4,6 +4,7 @@ use super::{
     Options,
     destination::Destination,
     errors,
+    indexes::{ColumnCheck, IndexRule},
     types::{self, TypeRule},
 };
 use crate::{
@@ -19,7 +20,6 @@ use std::{
     fs::File,
     io::{self, Read, Seek, SeekFrom},
     ops::ControlFlow,
-    os::fd::AsFd,
     path::Path,
     sync::Arc,
 };
@@ -47,10 +47,7 @@ pub(super) struct QueuedRecord {
 /// Opens the file, and returns its size if that is known.
 pub(super) fn open(path: &Path) -> anyhow::Result<(File, Option<u64>)> {
     let opened = || {
-        let file = match path == Path::new("-") {
-            true => File::from(io::stdin().as_fd().try_clone_to_owned()?),
-            false => File::open(path)?,
-        };
+        let file = crate::input::open(path)?;
         let metadata = file.metadata()?;
         if metadata.is_dir() {
             return Err(io::Error::from(io::ErrorKind::IsADirectory));
@@ -70,6 +67,7 @@ pub(super) fn start(
 ) -> anyhow::Result<mpsc::Receiver<anyhow::Result<QueuedRecord>>> {
     let (sender, receiver) = mpsc::channel(WAITING_MAX);
     let rules = options.types.clone();
+    let indexes = options.index.clone();
     let mut source = Source {
         file,
         name: options.file.display().to_string(),
@@ -92,6 +90,7 @@ pub(super) fn start(
             if handed_over.is_some() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         };
         let prepared = source.check_destination().and_then(|()| source.choose_types(&rules, output));
+        let prepared = prepared.and_then(|()| source.check_indexes(&indexes, output));
         if let Err(error) = prepared.and_then(|()| source.read(hand_over)) {
             // The import may already have ended.
             let _ = sender.blocking_send(Err(error));
@@ -132,23 +131,47 @@ impl Source {
     /// Scans the whole file for its columns and their types. Skipped records count too, so that a resumed import
     /// chooses the same types.
     fn choose_types(&mut self, rules: &[TypeRule], output: Output) -> anyhow::Result<()> {
-        let Some(key_column) = self.options.key_column.as_ref().filter(|_| !rules.is_empty()) else {
+        let Some(key_column) = self.options.key_column.clone().filter(|_| !rules.is_empty()) else {
             return Ok(());
         };
-        if !self.file.metadata()?.is_file() {
-            self.file = spool(&self.file)
-                .context("cannot copy the input to a temporary file, which --types needs")
-                .advise(|| "name a directory with enough space in TMPDIR, or import a regular file".into())?;
-        }
 
-        let start = self.file.stream_position()?;
+        let start = self.make_seekable()?;
         let inference = TypeInference::of_file(&self.file, &self.options)
             .map_err(errors::read_failure)
             .with_context(|| format!("cannot read all of {}", self.name))?;
         self.file.seek(SeekFrom::Start(start))?;
 
-        self.types = types::resolve(rules, inference.finish(), key_column, output)?;
+        self.types = types::resolve(rules, inference.finish(), &key_column, output)?;
         Ok(())
+    }
+
+    /// Reads until each indexed column has appeared, so that a misspelt one is refused before the first write.
+    fn check_indexes(&mut self, rules: &[IndexRule], output: Output) -> anyhow::Result<()> {
+        if rules.is_empty() {
+            return Ok(());
+        }
+
+        let start = self.make_seekable()?;
+        let mut check = ColumnCheck::new(rules);
+        // The import itself reports a damaged file.
+        let _ = rondel_import::read(&self.file, &self.options, |row| {
+            match row.item.is_ok_and(|item| check.observe(&item.content.value)) {
+                true => ControlFlow::Break(()),
+                false => ControlFlow::Continue(()),
+            }
+        });
+        self.file.seek(SeekFrom::Start(start))?;
+        check.finish(output)
+    }
+
+    /// Replaces a pipe with a copy that can be read twice, and returns the position in it.
+    fn make_seekable(&mut self) -> anyhow::Result<u64> {
+        if !self.file.metadata()?.is_file() {
+            self.file = spool(&self.file)
+                .context("cannot copy the input to a temporary file, which --types and --index need")
+                .advise(|| "name a directory with enough space in TMPDIR, or import a regular file".into())?;
+        }
+        Ok(self.file.stream_position()?)
     }
 
     fn convert(&self, row: Row) -> Row {

@@ -121,6 +121,8 @@ impl Failures {
 pub(super) struct ImportReport {
     /// Whether the records were compared instead of written.
     pub(super) verified: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) dry_run: bool,
     #[serde(rename = "records")]
     pub(super) imported: u64,
     pub(super) failed: u64,
@@ -178,7 +180,11 @@ impl ImportReport {
 
     /// What was done to the records.
     fn verb(&self) -> &'static str {
-        if self.verified { "verified" } else { "imported" }
+        match (self.verified, self.dry_run) {
+            (true, _) => "verified",
+            (_, true) => "accepted",
+            _ => "imported",
+        }
     }
 }
 
@@ -193,6 +199,9 @@ impl Report for ImportReport {
             counted(self.imported, "record"),
             HumanCount(self.failed)
         )?;
+        if self.dry_run {
+            writeln!(out, "nothing was written, because of --dry-run")?;
+        }
         if self.existing > 0 {
             writeln!(
                 out,

@@ -53,7 +53,14 @@ async fn add(connection: &mut Connection, put: &RpbPutReq, attempt: u32) -> Resu
     if token_of(found.vclock.as_ref()).is_some() && !found.content.is_empty() {
         return Ok(if is_same { Outcome::Stored(1) } else { Outcome::KeyExists });
     }
-    if is_same {
+    // An earlier import of the same file may have had fewer indexes.
+    let with_indexes =
+        |content: &RpbContent| RpbContent { indexes: put.content.indexes.clone(), ..content.clone() };
+    let is_covered = |content: &RpbContent| {
+        content.indexes.iter().all(|entry| put.content.indexes.contains(entry))
+            && says_the_same(&with_indexes(content), &put.content)
+    };
+    if found.content.iter().all(is_covered) {
         // A retry keeps its request id, so that readers see it and a delayed first attempt as one value. A write that
         // collapses siblings needs a new id, or the server would skip it as a duplicate.
         let request_id = put.request_id.clone().filter(|_| found.content.len() <= 1);
@@ -81,12 +88,18 @@ pub(super) fn read_of(put: &RpbPutReq, r: Option<u32>) -> RpbGetReq {
 }
 
 /// Returns the number of values if the record is among them, and otherwise describes what is stored.
-pub(super) fn compare(put: &RpbPutReq, found: &[RpbContent]) -> Result<usize, String> {
+pub(super) fn compare(put: &RpbPutReq, found: &[RpbContent], now_ms: u64) -> Result<usize, String> {
     let key = String::from_utf8_lossy(put.key.as_deref().unwrap_or_default()).into_owned();
     match found {
         [] => Err(format!("`{key}` is not found")),
         found if found.iter().any(|content| says_the_same(content, &put.content)) => {
-            Ok(distinct(found).len())
+            let has_ttl = |ttl_s| {
+                found.iter().any(|it| says_the_same(it, &put.content) && expires_after(it, ttl_s, now_ms))
+            };
+            match put.ttl_s.is_none_or(has_ttl) {
+                true => Ok(distinct(found).len()),
+                false => Err(format!("`{key}` has this value, but not this time to live")),
+            }
         }
         [found] if found.value == put.content.value && found.content_type == put.content.content_type => {
             Err(format!("`{key}` has this value, but different metadata"))
@@ -97,6 +110,16 @@ pub(super) fn compare(put: &RpbPutReq, found: &[RpbContent]) -> Result<usize, St
         [_] => Err(format!("`{key}` has another value")),
         found => Err(format!("`{key}` has {} siblings, and none of them is this record", found.len())),
     }
+}
+
+/// Whether a value has got this TTL, when it was written or by a later touch.
+fn expires_after(found: &RpbContent, ttl_s: u64, now_ms: u64) -> bool {
+    const CLOCK_MARGIN_MS: u64 = 60_000;
+    let written_ms = u64::from(found.last_mod()) * 1000;
+    let began_ms = found.expires_at_ms.map(|at_ms| at_ms.saturating_sub(ttl_s.saturating_mul(1000)));
+    began_ms.is_some_and(|began_ms| {
+        (written_ms.saturating_sub(CLOCK_MARGIN_MS)..now_ms + CLOCK_MARGIN_MS).contains(&began_ms)
+    })
 }
 
 fn says_the_same(found: &RpbContent, written: &RpbContent) -> bool {
