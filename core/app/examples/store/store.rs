@@ -1,6 +1,9 @@
 //! A key-value store with three replicas. Each vnode keeps its keys in a redb file of its own.
 
-use redb::{BackendError, Database, ReadableTable as _, StorageBackend, TableDefinition, WriteTransaction};
+use redb::{
+    BackendError, Database, DatabaseError, ReadableTable as _, StorageBackend, StorageError, TableDefinition,
+    WriteTransaction,
+};
 use rondel_core::{
     env::File,
     prelude::*,
@@ -10,6 +13,8 @@ use std::sync::Arc;
 
 const FILE: &str = "store.redb";
 const NEW_FILE: &str = "store.redb.new";
+/// A corrupt file is kept under this name until the vnode has been refilled, so that a crash can't hide the loss.
+const CORRUPT_FILE: &str = "store.redb.corrupt";
 const VALUES: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("values");
 /// A node has many vnodes, so each gets a small cache.
 const CACHE_BYTES: usize = 1 << 20;
@@ -21,6 +26,8 @@ pub(crate) struct Store {
     /// The changes since the last flush. `None` after a failed one, when core opens the vnode again.
     changes: Option<WriteTransaction>,
     database: Database,
+    /// Set while it holds a corrupt file.
+    damaged: Option<VnodeDirectory>,
 }
 
 /// Gives redb a file of core's, so that the simulator's power failures reach it.
@@ -35,15 +42,38 @@ impl Store {
             Ok(Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(file)?)
         };
 
+        let has = |name: &str| directory.list().map(|names| names.iter().any(|other| other == name));
         // redb can't open a file whose creation a power failure has interrupted.
-        if !directory.list()?.iter().any(|name| name == FILE) {
+        let create = || -> Result<Database, BoxError> {
             directory.remove(NEW_FILE)?;
             drop(open(NEW_FILE)?);
             directory.rename(NEW_FILE, FILE)?;
-        }
+            open(FILE)
+        };
 
-        let database = open(FILE)?;
-        Ok(Self { changes: Some(database.begin_write()?), database })
+        let database = match if has(FILE)? { open(FILE) } else { create() } {
+            Err(error) if is_corruption(&error) => {
+                directory.rename(FILE, CORRUPT_FILE)?;
+                create()?
+            }
+            opened => opened?,
+        };
+        let damaged = has(CORRUPT_FILE)?.then(|| directory.clone());
+        Ok(Self { changes: Some(database.begin_write()?), database, damaged })
+    }
+
+    /// Has core refill the vnode from the other replicas after a corruption.
+    #[event]
+    fn event(&mut self, event: VnodeEvent, ctx: &mut Ctx) {
+        match (event, &self.damaged) {
+            (VnodeEvent::Started(StateOrigin::Copied), Some(directory)) => {
+                // If the file stays, the next start only refills the vnode again.
+                _ = directory.remove(CORRUPT_FILE);
+                self.damaged = None;
+            }
+            (VnodeEvent::Started(_), Some(_)) => ctx.report_loss(),
+            _ => {}
+        }
     }
 
     /// Commits the writes of a batch of commands with one sync.
@@ -120,6 +150,10 @@ impl StorageBackend for RedbFile {
     fn sync_data(&self) -> Result<(), BackendError> {
         Ok(self.0.sync()?)
     }
+}
+
+fn is_corruption(error: &BoxError) -> bool {
+    matches!(error.downcast_ref(), Some(DatabaseError::Storage(StorageError::Corrupted(_))))
 }
 
 fn is_deleted(value: &Value) -> bool {
