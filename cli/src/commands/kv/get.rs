@@ -84,11 +84,14 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         }
         ([_], None) => Ok(output.report(&object)?),
         (several, None) if output.is_json() => {
-            output.warn(format!(
-                "{} has {} siblings, which `values` lists newest first",
-                names.shown(),
-                several.len()
-            ));
+            // A script that merges siblings reads them this way.
+            if io::stderr().is_terminal() {
+                output.warn(format!(
+                    "{} has {} siblings, which `values` lists newest first",
+                    names.shown(),
+                    several.len()
+                ));
+            }
             Ok(output.report(&object)?)
         }
         (several, _) => {
