@@ -64,28 +64,6 @@ fn the_examples_of_all_pages_are_true_one_after_the_other() {
     }
 }
 
-/// A second node plays Riak's, from which the page copies.
-#[test]
-fn the_examples_for_moving_from_riak_are_true() {
-    let folder = tempfile::tempdir().unwrap();
-    let riak = Node::start(&folder.path().join("riak"), &["--set", "buckets.default.allow_mult=false"]);
-    riak.serves();
-    for (key, value) in [("ghent", "Gent"), ("bruges", "Brugge")] {
-        rondel(["kv", "set", "cities", key, value, "--hosts", riak.pb()]).ok();
-    }
-    rondel(["bucket-type", "create", "maps", "datatype=map", "--activate", "--admin", riak.admin()]).ok();
-    let fields = [
-        "address_map.city_register=London",
-        "name_register=Ada",
-        "tags_set=+red",
-        "vip_flag=on",
-        "visits_counter=+2",
-    ];
-    rondel(["dt", "map", "update", "people", "ada", "--hosts", riak.pb()].into_iter().chain(fields)).ok();
-    let page = MIGRATION_PAGE.replace("riak1:8087", riak.pb()).replace("riak1:8098", riak.http());
-    are_true_with_python(&page);
-}
-
 /// It turns security on, which no other page expects.
 #[test]
 fn the_examples_for_security_are_true() {
@@ -249,7 +227,7 @@ fn the_examples_for_links_are_true() {
 
 /// With Riak's client for Python, and the programs of the page.
 #[track_caller]
-fn are_true_with_python(page: &str) {
+pub(crate) fn are_true_with_python(page: &str) {
     let python = match python_client::environment() {
         Ok(python) => python,
         Err(why) => return skipped("RONDEL_TEST_PYTHON", &why),
@@ -317,7 +295,9 @@ fn are_true(page: &str, folder: &Path, preamble: &str, environment: &[(&str, &st
     assert!(!examples.is_empty());
     save_files(page, folder);
 
-    let mut script = format!("rondel() {{ '{RONDEL}' \"$@\"; }}\n{preamble}");
+    // `xargs` needs the binary on the path.
+    let directory = Path::new(RONDEL).parent().unwrap().display();
+    let mut script = format!("PATH='{directory}':$PATH\nrondel() {{ '{RONDEL}' \"$@\"; }}\n{preamble}");
     // A loop that waits in vain must end the shell, and so fail the test.
     script.push_str("sleep() { [ $((sleeps += 1)) -le 60 ] || exit; command sleep \"$@\"; }\n");
     for Example { command, .. } in &examples {

@@ -1,8 +1,11 @@
 //! `rondel kv migrate`, against a stand-in that answers as Riak KV does.
 
-use crate::harness::{Client, Ended, Http, Node, eventually, rondel};
+use crate::{
+    harness::{Client, Ended, Http, Node, rondel},
+    manual,
+};
 use bytes::{Bytes, BytesMut};
-use rondel_proto::riak::{Code, Coded, messages::*, pbc};
+use rondel_proto::riak::{Code, Coded, QuorumArg, messages::*, pbc};
 use std::{
     collections::BTreeMap,
     io::{Read as _, Write as _},
@@ -12,9 +15,14 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// The keys of the stand-in's one bucket, `b`, in the types `default` and `maps`.
+/// The stand-in has one bucket in the type `default`, and one in `maps`.
 #[derive(Default)]
 struct RiakData {
+    /// Empty if Riak lists no bucket.
+    bucket_names: Vec<&'static str>,
+    /// Whether the default type has siblings, and its bucket a hook and a property of its own.
+    is_customised: bool,
+    node_name: &'static str,
     objects: BTreeMap<Bytes, Vec<RpbContent>>,
     counters: BTreeMap<Bytes, i64>,
     maps: BTreeMap<Bytes, Vec<MapEntry>>,
@@ -28,15 +36,26 @@ impl RiakData {
         let is_maps = |kind: Option<&Bytes>| kind.is_some_and(|name| name == "maps");
         let props = |of_maps: bool| RpbBucketProps {
             n_val: Some(3),
-            allow_mult: Some(true),
+            allow_mult: Some(of_maps || self.is_customised),
             datatype: of_maps.then(|| "map".into()),
             ..RpbBucketProps::default()
         };
 
         match Code::from_number(request.code).unwrap() {
-            Code::RpbPingReq | Code::RpbGetServerInfoReq => out.extend([0, 0, 0, 1, request.code + 1]),
+            Code::RpbPingReq => pbc::put_empty(out, Code::RpbPingResp),
+            Code::RpbGetServerInfoReq => {
+                put(out, &RpbGetServerInfoResp { node: Some(self.node_name.into()), server_version: None })
+            }
             Code::RpbListBucketsReq => {
-                put(out, &RpbListBucketsResp { buckets: vec!["b".into()], done: Some(true) })
+                let asked: RpbListBucketsReq = pbc::decode(request.payload).unwrap();
+                let name = self.bucket_names.get(usize::from(is_maps(asked.r#type.as_ref())));
+                put(
+                    out,
+                    &RpbListBucketsResp {
+                        buckets: Vec::from_iter(name.map(|name| (*name).into())),
+                        done: Some(true),
+                    },
+                );
             }
             Code::RpbGetBucketTypeReq => {
                 let asked: RpbGetBucketTypeReq = pbc::decode(request.payload).unwrap();
@@ -46,8 +65,9 @@ impl RiakData {
                 let asked: RpbGetBucketReq = pbc::decode(request.payload).unwrap();
                 let hook = RpbCommitHook { name: Some("validate".into()), modfun: None };
                 let inherited = props(is_maps(asked.r#type.as_ref()));
-                let props = RpbBucketProps { notfound_ok: Some(false), precommit: vec![hook], ..inherited };
-                put(out, &RpbGetBucketResp { props });
+                let own =
+                    RpbBucketProps { notfound_ok: Some(false), precommit: vec![hook], ..inherited.clone() };
+                put(out, &RpbGetBucketResp { props: if self.is_customised { own } else { inherited } });
             }
             Code::RpbListKeysReq => {
                 let asked: RpbListKeysReq = pbc::decode(request.payload).unwrap();
@@ -64,8 +84,8 @@ impl RiakData {
                     ..value("opaque", 1)
                 };
                 let content = match self.objects.get(&asked.key) {
-                    // A read that may count a missing replica gets the stale one's answer.
-                    _ if asked.notfound_ok != Some(false) => vec![value("stale", 1)],
+                    // A node that has just returned holds two replicas.
+                    _ if asked.r != Some(QuorumArg::All.to_wire()) => vec![value("stale", 1)],
                     Some(siblings) => siblings.clone(),
                     None => Vec::from_iter(self.counters.get(&asked.key).map(|_| counter)),
                 };
@@ -101,7 +121,13 @@ impl Clusters {
     fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let riak_address = listener.local_addr().unwrap().to_string();
-        let riak = Arc::<Mutex<RiakData>>::default();
+        let data = RiakData {
+            bucket_names: vec!["b", "b"],
+            is_customised: true,
+            node_name: "riak@one",
+            ..RiakData::default()
+        };
+        let riak = Arc::new(Mutex::new(data));
         let served = riak.clone();
         thread::spawn(move || {
             for stream in listener.incoming() {
@@ -231,23 +257,49 @@ fn a_migration_leaves_the_keys_of_applications_alone() {
     clusters.kv(&["delete", "b", "own"]).ok();
     clusters.migrate(&[]).ok();
 
-    // A write within a second of a run counts as the run's.
-    let state = std::fs::read(clusters.folder.path().join("state.json")).unwrap();
-    let state: serde_json::Value = serde_json::from_slice(&state).unwrap();
-    let ended_ms = state["buckets"]["default/b"]["spans_ms"][0]["end"].as_u64().unwrap();
-    let written_s = |key| {
-        clusters.kv(&["set", "b", key, "from the application"]).ok();
-        u64::from(clusters.siblings(key)[0].last_mod())
-    };
-    let written =
-        eventually("a write after the run", || Some(written_s("k")).filter(|time| time * 1000 > ended_ms));
-    eventually("the margin before the next run", || (written_s("clock") > written + 3).then_some(()));
-    clusters.kv(&["delete", "b", "clock"]).ok();
-
+    clusters.kv(&["set", "b", "k", "from the application"]).ok();
     for _ in 0..2 {
         clusters.migrate(&[]).fails(1, &["left out 1 key"]);
         assert_eq!(clusters.siblings("k")[0].value, "from the application");
     }
+}
+
+#[test]
+fn a_wrong_source_deletes_nothing_and_what_rondel_cannot_hold_fails() {
+    let clusters = Clusters::start();
+    clusters.change_riak(|riak| _ = riak.counters.insert("hits".into(), i64::MAX));
+    clusters.migrate(&[]).ok();
+    clusters.change_riak(|riak| _ = riak.counters.insert("hits".into(), -9));
+    clusters.migrate(&[]).ok();
+
+    clusters.migrate(&["--from", clusters.node.pb()]).fails(1, &["a node of Rondel"]);
+    clusters.change_riak(|riak| riak.node_name = "riak@other");
+    clusters.migrate(&[]).fails(1, &["riak@one"]);
+    clusters.change_riak(|riak| *riak = RiakData { node_name: "riak@one", ..RiakData::default() });
+    clusters.migrate(&[]).fails(1, &["none of the buckets"]);
+    assert_eq!(clusters.read("/buckets/b/counters/hits"), "-9");
+
+    clusters.change_riak(|riak| {
+        riak.bucket_names = vec!["b"];
+        riak.objects.insert("k".into(), vec![value("newest", 2), value("oldest", 1)]);
+    });
+    let ended = clusters.migrate(&[]);
+    assert!(ended.out.contains("no longer allows them"), "{ended:?}");
+    ended.fails(1, &["left out 1 key"]);
+    assert_eq!(clusters.siblings("k")[0].value, "newest");
+}
+
+#[test]
+fn the_examples_for_moving_from_riak_are_true() {
+    let clusters = Clusters::start();
+    clusters.change_riak(|riak| {
+        *riak = RiakData { bucket_names: vec!["cities", "people"], ..RiakData::default() };
+        riak.objects.extend(
+            [("ghent", "Gent"), ("bruges", "Brugge")].map(|(key, name)| (key.into(), vec![value(name, 1)])),
+        );
+        riak.maps.insert("ada".into(), vec![empty_field("visits", MapFieldType::Counter)]);
+    });
+    manual::are_true_with_python(&manual::MIGRATION_PAGE.replace("riak1:8087", &clusters.riak_address));
 }
 
 #[test]

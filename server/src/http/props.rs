@@ -67,9 +67,10 @@ pub(super) async fn type_props(
     body: &mut Upload,
 ) -> Result<Response, Refusal> {
     if asked.is_read() {
+        let is_default = kind == rondel_kv::DEFAULT_TYPE;
         let mut props = asked.call(TypeProps { kind }).await?.to_json();
         // Scripts for Riak wait for this. Clients see only active types.
-        props.insert("active".into(), true.into());
+        props.extend((!is_default).then(|| ("active".into(), true.into())));
         return Ok(json(&json!({ "props": props })));
     }
     let mut set = SetTypeProps { kind, change: PropsChange::default() };

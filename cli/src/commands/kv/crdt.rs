@@ -9,6 +9,9 @@ use rondel_proto::riak::{
 };
 use std::collections::BTreeSet;
 
+/// The increments that lead from one end of 64 bits to the other.
+const STEPS_MAX: usize = 3;
+
 /// Makes one attempt, and returns the value that the key had. Without `replace`, a key that has a value stays as it is.
 pub(super) async fn assign(
     connection: &mut Connection,
@@ -18,33 +21,49 @@ pub(super) async fn assign(
 ) -> Result<Option<CrdtValue>, ConnectionError> {
     // An update that has failed may have reached one replica, and a counter would get it twice.
     let r = if attempt > 1 { QuorumArg::All } else { QuorumArg::Quorum };
-    let found =
-        connection.fetch(&DtFetchReq { r: Some(r.to_wire()), notfound_ok: None, ..fetch.clone() }).await?;
-    let context = found.context.clone();
-    let held = CrdtValue::fetched(found);
-    if held.as_ref().is_some_and(|held| held == value || !replace) {
-        return Ok(held);
-    }
+    let read = DtFetchReq { r: Some(r.to_wire()), notfound_ok: None, ..fetch.clone() };
+    let mut found = connection.fetch(&read).await?;
+    let first = CrdtValue::fetched(found.clone());
 
-    let DtFetchReq { bucket, key, r#type, timeout, .. } = fetch.clone();
-    let op = operation(held.as_ref(), value);
-    connection
-        .update(&DtUpdateReq {
-            bucket,
-            key: Some(key),
-            r#type,
-            context,
-            op,
-            w,
-            timeout,
-            ..DtUpdateReq::default()
-        })
-        .await?;
-    Ok(held)
+    for _ in 0..STEPS_MAX {
+        let context = found.context.clone();
+        let held = CrdtValue::fetched(found);
+        if held.as_ref().is_some_and(|held| held == value || !replace) {
+            break;
+        }
+
+        let update = field_update(held.as_ref(), value);
+        let is_complete = !is_saturated(&update);
+        let op = operation(update, value);
+        let DtFetchReq { bucket, key, r#type, timeout, .. } = fetch.clone();
+        connection
+            .update(&DtUpdateReq {
+                bucket,
+                key: Some(key),
+                r#type,
+                context,
+                op,
+                w,
+                timeout,
+                ..DtUpdateReq::default()
+            })
+            .await?;
+        if is_complete {
+            break;
+        }
+        found = connection.fetch(&DtFetchReq { r: Some(QuorumArg::All.to_wire()), ..read.clone() }).await?;
+    }
+    Ok(first)
 }
 
-fn operation(held: Option<&CrdtValue>, value: &CrdtValue) -> DtOp {
-    let MapUpdate { counter_op, set_op, map_op, .. } = field_update(held, value);
+/// Whether an increment may be too small, because the difference of two counters exceeds 64 bits.
+fn is_saturated(update: &MapUpdate) -> bool {
+    let is_at_limit =
+        update.counter_op.as_ref().is_some_and(|op| [i64::MIN, i64::MAX].contains(&op.increment()));
+    is_at_limit || update.map_op.iter().flat_map(|op| &op.updates).any(is_saturated)
+}
+
+fn operation(MapUpdate { counter_op, set_op, map_op, .. }: MapUpdate, value: &CrdtValue) -> DtOp {
     match value {
         CrdtValue::Gset(_) => {
             DtOp { gset_op: set_op.map(|SetOp { adds, .. }| GSetOp { adds }), ..DtOp::default() }

@@ -4,7 +4,7 @@ use super::{LISTING_MS, gave_up, get::distinct, keys::KeyWriter};
 use crate::failure::Advise;
 use anyhow::Context;
 use bytes::Bytes;
-use rondel_client::{Client, Error};
+use rondel_client::{Client, ConnectionError, Error, RetryPolicy};
 use rondel_import::CrdtValue;
 use rondel_proto::riak::{
     QuorumArg,
@@ -12,7 +12,7 @@ use rondel_proto::riak::{
         DtFetchReq, RpbContent, RpbCounterGetReq, RpbCounterGetResp, RpbGetReq, RpbGetResp, RpbListKeysReq,
     },
 };
-use std::io;
+use std::{cell::Cell, io};
 
 /// Riak stores a counter of the default type as an object of this content type.
 const RIAK_COUNTER: &[u8] = b"application/riak_counter";
@@ -28,11 +28,18 @@ pub(super) struct BucketSource {
     pub(super) is_riak: bool,
     pub(super) r: Option<QuorumArg>,
     pub(super) timeout_ms: Option<u32>,
+    /// Set once a read from all of Riak's replicas has failed.
+    pub(super) lacks_replica: Cell<bool>,
 }
 
 /// Whether the servers are Riak's, which do not report their time.
 pub(super) async fn is_riak(client: &Client) -> bool {
     matches!(client.converse(async |connection, _| connection.passed_ms().await).await, Ok(None))
+}
+
+/// Whether every server would fail for this key, while other keys can be read. Riak sends a counter beyond 64 bits malformed.
+pub(super) fn is_fault_of_key(error: &Error) -> bool {
+    error.is_refusal() && error.cause.is_final() || matches!(error.cause, ConnectionError::Decode(_))
 }
 
 /// Returns the distinct values among siblings, oldest first. Rondel sends the newest first, and Riak any order.
@@ -48,6 +55,18 @@ pub(super) fn values_by_age(siblings: &[RpbContent]) -> Vec<RpbContent> {
 impl BucketSource {
     /// Returns a key's siblings, or its CRDT. A counter of the default type is among them only in Riak.
     pub(super) async fn read(&self, client: &Client, key: &Bytes) -> Result<Vec<RpbContent>, Error> {
+        // A node of Riak that has just returned may hold two replicas of a key, and so a stale quorum.
+        if self.is_riak && self.r.is_none() && !self.lacks_replica.get() {
+            let once = client.clone().persisting(RetryPolicy { attempts: 1, despite_refusals: false });
+            match (Self { r: Some(QuorumArg::All), ..self.clone() }).read_by_quorum(&once, key).await {
+                Err(error) if !is_fault_of_key(&error) => self.lacks_replica.set(true),
+                read => return read,
+            }
+        }
+        self.read_by_quorum(client, key).await
+    }
+
+    async fn read_by_quorum(&self, client: &Client, key: &Bytes) -> Result<Vec<RpbContent>, Error> {
         if self.has_crdts {
             let value = CrdtValue::fetched(client.call(&self.fetch(key)).await?);
             return Ok(value.iter().map(CrdtValue::to_content).collect());
@@ -89,7 +108,7 @@ impl BucketSource {
             r#type: self.bucket_type.clone(),
             // Riak would count a replica that has missed the key, and a bucket may ask for only one.
             r: self.r.or(self.is_riak.then_some(QuorumArg::Quorum)).map(QuorumArg::to_wire),
-            notfound_ok: self.is_riak.then_some(false),
+            notfound_ok: self.is_riak.then_some(self.r == Some(QuorumArg::All)),
             timeout: self.timeout_ms,
             ..RpbGetReq::default()
         }

@@ -327,6 +327,7 @@ impl Options {
             is_riak,
             r: self.r,
             timeout_ms,
+            lacks_replica: false.into(),
         })
     }
 }

@@ -3,7 +3,7 @@
 use super::{listing::ListedBy, state::BucketState};
 use crate::commands::kv::{
     crdt,
-    source::{BucketSource, values_by_age},
+    source::{BucketSource, is_fault_of_key, values_by_age},
 };
 use bytes::Bytes;
 use rondel_client::{Client, Connection, ConnectionError, Error};
@@ -27,6 +27,7 @@ pub(super) struct BucketCopy<'a> {
     pub(super) riak: (&'a Client, &'a BucketSource),
     pub(super) rondel: (&'a Client, BucketSource),
     pub(super) only_verifies: bool,
+    pub(super) keeps_siblings: bool,
     pub(super) state: &'a BucketState,
 }
 
@@ -34,15 +35,29 @@ impl BucketCopy<'_> {
     /// Fails only if a cluster does not answer.
     pub(super) async fn sync(&self, key: &Bytes, listed: ListedBy) -> Result<KeyOutcome, Error> {
         match self.try_sync(key, listed).await {
-            Err(error) if error.is_refusal() && error.cause.is_final() => {
-                Ok(KeyOutcome::Failed(error.cause.to_string()))
-            }
+            Err(error) if is_fault_of_key(&error) => Ok(KeyOutcome::Failed(error.cause.to_string())),
             outcome => outcome,
         }
     }
 
     async fn try_sync(&self, key: &Bytes, listed: ListedBy) -> Result<KeyOutcome, Error> {
-        let wanted = values_by_age(&self.riak.1.read(self.riak.0, key).await?);
+        let mut wanted = values_by_age(&self.riak.1.read(self.riak.0, key).await?);
+        if wanted.len() <= 1 || self.keeps_siblings {
+            return self.make_equal(key, listed, wanted).await;
+        }
+
+        let newest = wanted.split_off(wanted.len() - 1);
+        self.make_equal(key, listed, newest).await?;
+        let why = "it has siblings in a bucket that no longer allows them, so Rondel holds only the newest; write it again in Riak";
+        Ok(KeyOutcome::Failed(why.into()))
+    }
+
+    async fn make_equal(
+        &self,
+        key: &Bytes,
+        listed: ListedBy,
+        wanted: Vec<RpbContent>,
+    ) -> Result<KeyOutcome, Error> {
         let held =
             if listed.has(ListedBy::RONDEL) { self.read_copy(key, &wanted).await? } else { Vec::new() };
         if is_same(&wanted, &held) {
@@ -58,7 +73,7 @@ impl BucketCopy<'_> {
             (true, false) if self.only_verifies => "only Rondel has it",
             _ if self.only_verifies => "it has other values in Rondel",
             _ if held.iter().any(is_foreign) => {
-                "an application has written it in Rondel, so it stays; delete it there to copy it"
+                "it was written in Rondel outside the runs in the state file, so it stays; delete it there to copy it"
             }
             _ => return self.write(key, &wanted, &held).await,
         };

@@ -1,8 +1,9 @@
 //! `rondel kv migrate`: copies a Riak cluster, or compares it with its copy.
 //!
-//! A run reads each key that either cluster lists from a quorum of Riak, and writes only what differs in Rondel. So it can be
+//! A run reads each key that either cluster lists from Riak, and writes only what differs in Rondel. So it can be
 //! repeated, and then brings over the changes and deletes.
 
+mod guards;
 mod key;
 mod listing;
 mod props;
@@ -12,7 +13,7 @@ mod survey;
 use super::{Connection, gave_up, passed_ms, source::BucketSource};
 use crate::{
     commands::{bucket, bucket_type, cluster, progress::Progress},
-    failure::{Advise, failure},
+    failure::{Advise, failure, with_advice},
     output::{Output, Report, counted, visible},
     rt,
     targets::AdminHosts,
@@ -24,9 +25,9 @@ use indicatif::HumanCount;
 use key::{BucketCopy, KeyOutcome};
 use listing::{ListedBy, Listings};
 use rondel_admin::api::status::Status;
-use rondel_client::{Client, Login, RetryPolicy};
+use rondel_client::{Client, Error, Login, RetryPolicy};
 use serde::Serialize;
-use state::{BucketState, MigrationState};
+use state::{BucketState, CLOCK_MARGIN_MS, MigrationState};
 use std::{
     cell::{Cell, RefCell},
     env, fs,
@@ -41,6 +42,8 @@ const ATTEMPTS: u32 = 20;
 /// The report names this many of the keys that have failed.
 const FAILURES_MAX: usize = 100;
 const SAVE_EVERY: Duration = Duration::from_secs(1);
+
+const CHECK_RIAK: &str = "check Riak's nodes with `riak admin member-status`";
 
 /// Arguments of `rondel kv migrate`.
 #[derive(Args, Debug)]
@@ -114,14 +117,17 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         riak: options.riak().await?,
         rondel: options.connection.busy_client(ATTEMPTS, options.concurrency.into())?,
         admin,
-        state: MigrationState::load(&options.state, &status.cluster.lineage.unwrap_or_default())?.into(),
+        state: MigrationState::load(&options.state, &status.cluster.lineage.clone().unwrap_or_default())?
+            .into(),
         next_read: rt::now().into(),
     };
 
+    migration.check_source().await?;
     let survey = migration.survey().await?;
+    migration.warn_of_effects(&survey, status.cluster.replicas);
     if !options.verify {
         output.report_outcome(&survey)?;
-        migration.check_unused(&survey)?;
+        migration.check_buckets(&survey)?;
     }
     if options.dry_run {
         return Ok(());
@@ -132,14 +138,22 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         true => totals.add_differing_props(&survey),
         false => migration.prepare(&survey).await?,
     }
+    migration.leave_margin().await;
     for bucket in &survey.buckets {
         let copied = migration.copy_bucket(bucket, &survey, &mut totals).await;
         copied.with_context(|| format!("stopped in {}; the same command resumes", bucket.label))?;
     }
+    migration.leave_margin().await;
     migration.finish(&totals, &survey)
 }
 
 impl Options {
+    fn riak_hosts(&self) -> Vec<String> {
+        let with_port =
+            |host: &String| if host.contains(':') { host.clone() } else { format!("{host}:8087") };
+        self.from.iter().map(with_port).collect()
+    }
+
     /// Returns a client of Riak, which never gets the credentials for Rondel.
     async fn riak(&self) -> anyhow::Result<Client> {
         let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
@@ -161,9 +175,7 @@ impl Options {
             }
         };
 
-        let with_port =
-            |host: &String| if host.contains(':') { host.clone() } else { format!("{host}:8087") };
-        let hosts = Vec::from_iter(self.from.iter().map(with_port));
+        let hosts = self.riak_hosts();
         let once =
             RetryPolicy { attempts: u32::try_from(hosts.len()).unwrap_or(u32::MAX), despite_refusals: false };
         let options = rondel_client::Options {
@@ -182,19 +194,6 @@ impl Options {
 }
 
 impl Migration<'_> {
-    /// A run deletes the keys that Riak lacks, so it must not take over a bucket of an application.
-    fn check_unused(&self, survey: &Survey) -> anyhow::Result<()> {
-        let is_foreign =
-            |it: &&BucketPlan| it.is_in_use && !self.state.borrow().buckets.contains_key(&it.label);
-        match survey.buckets.iter().find(is_foreign) {
-            None => Ok(()),
-            Some(bucket) => Err(failure(
-                format!("{} has keys in Rondel that this migration has not written", bucket.label),
-                "name the file of the earlier run with --state, or empty the bucket with `rondel kv erase`",
-            )),
-        }
-    }
-
     /// Creates the types, and sets the properties.
     async fn prepare(&self, survey: &Survey) -> anyhow::Result<()> {
         let mut state = self.state.take();
@@ -239,15 +238,19 @@ impl Migration<'_> {
         let mut listings = Listings::default();
         let mut count = listings.add(ListedBy::RONDEL, target.keys(&self.rondel, || ()).await?)?;
         for listing in ListedBy::RIAK {
-            count = count.max(listings.add(listing, plan.source.keys(&self.riak, || ()).await?)?);
+            let keys = plan.source.keys(&self.riak, || ()).await.advise(|| CHECK_RIAK.into())?;
+            count = count.max(listings.add(listing, keys)?);
         }
 
         let began_ms = passed_ms(&self.rondel).await.map_err(gave_up)?;
+        let began = rt::now();
+        let now_ms = || began_ms + u64::try_from((rt::now() - began).as_millis()).unwrap_or(0);
         let earlier = self.note_progress(plan, |bucket| bucket.begin_writing(began_ms))?;
         let copy = BucketCopy {
             riak: (&self.riak, &plan.source),
             rondel: (&self.rondel, target),
             only_verifies,
+            keeps_siblings: plan.keeps_siblings,
             state: &earlier,
         };
         let sync = async |listed: io::Result<_>| {
@@ -257,7 +260,7 @@ impl Migration<'_> {
                 return Ok((part, key, by, None));
             }
             self.wait_for_rate().await;
-            let outcome = copy.sync(&key, by).await.map_err(gave_up);
+            let outcome = copy.sync(&key, by).await.map_err(|error| self.explain(error));
             let outcome = outcome.with_context(|| format!("cannot copy {}", visible(&key)))?;
             anyhow::Ok((part, key, by, Some(outcome)))
         };
@@ -275,17 +278,28 @@ impl Migration<'_> {
             done += 1;
             progress.set(done, done.min(count));
 
-            // A resumed run must meet the keys that have failed again.
-            if rt::now() >= saved_at + SAVE_EVERY && totals.failed == failed_before {
-                self.note_progress(plan, |bucket| bucket.next_part = part.max(earlier.next_part))?;
+            if rt::now() >= saved_at + SAVE_EVERY {
+                self.note_progress(plan, |bucket| {
+                    bucket.keep_writing(now_ms());
+                    // A resumed run must meet the keys that have failed again.
+                    if totals.failed == failed_before {
+                        bucket.next_part = part.max(earlier.next_part);
+                    }
+                })?;
                 saved_at = rt::now();
             }
         }
         progress.finish();
 
-        let ended_ms = passed_ms(&self.rondel).await.map_err(gave_up)?;
+        if plan.source.lacks_replica.get() {
+            self.output.warn(format!(
+                "a replica of {} did not answer in Riak, so its keys were read from a quorum",
+                plan.label
+            ));
+        }
+
         self.note_progress(plan, |bucket| {
-            bucket.end_writing(ended_ms);
+            bucket.end_writing(now_ms());
             bucket.next_part = if totals.failed == failed_before { u8::MAX } else { 0 };
         })?;
         Ok(())
@@ -309,12 +323,26 @@ impl Migration<'_> {
         Ok(changed)
     }
 
+    /// Keeps what applications write before and after the command apart from its own writes, which are told by their dates.
+    async fn leave_margin(&self) {
+        if !self.options.verify {
+            rt::sleep(Duration::from_millis(CLOCK_MARGIN_MS * 3 / 2)).await;
+        }
+    }
+
     async fn wait_for_rate(&self) {
         let Some(rate) = self.options.rate else { return };
         let now = rt::now();
         let due = self.next_read.get().max(now);
         self.next_read.set(due + Duration::from_secs(1) / rate);
         rt::sleep(due - now).await;
+    }
+
+    fn explain(&self, error: Error) -> anyhow::Error {
+        match self.options.riak_hosts().contains(&error.host) {
+            true => with_advice(gave_up(error), CHECK_RIAK.into()),
+            false => gave_up(error),
+        }
     }
 
     fn finish(&self, totals: &Totals, survey: &Survey) -> anyhow::Result<()> {

@@ -4,7 +4,7 @@ use crate::failure::{Advise, failure};
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs,
     io::{self, Write as _},
     ops::Range,
@@ -12,13 +12,18 @@ use std::{
 };
 
 /// Rondel's nodes may date a write this much earlier or later than the one that reports the time.
-const CLOCK_MARGIN_MS: u64 = 1_000;
+pub(super) const CLOCK_MARGIN_MS: u64 = 1_000;
+/// A run that is killed may have written for this long after it last saved its state.
+const UNSAVED_MS: u64 = 2_000;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct MigrationState {
     /// The id of the Rondel cluster.
     cluster: String,
+    /// The names of the nodes of Riak that have answered.
+    #[serde(default)]
+    pub(super) riak_nodes: BTreeSet<String>,
     /// Whether the last run was interrupted.
     pub(super) is_unfinished: bool,
     /// By the label of the bucket.
@@ -30,16 +35,18 @@ pub(super) struct MigrationState {
 pub(super) struct BucketState {
     /// The interrupted run has copied the parts below this.
     pub(super) next_part: u8,
-    /// When the migration has written to the bucket, by Rondel's clock. The span of an interrupted run has no end.
+    /// When the migration has written to the bucket, by Rondel's clock.
     spans_ms: Vec<Range<u64>>,
 }
 
 impl BucketState {
-    /// Begins a span of writes, unless an interrupted run has left one open.
     pub(super) fn begin_writing(&mut self, now_ms: u64) {
-        if self.spans_ms.last().is_none_or(|span| span.end != u64::MAX) {
-            self.spans_ms.push(now_ms.saturating_sub(CLOCK_MARGIN_MS)..u64::MAX);
-        }
+        self.spans_ms.push(now_ms.saturating_sub(CLOCK_MARGIN_MS)..now_ms);
+        self.keep_writing(now_ms);
+    }
+
+    pub(super) fn keep_writing(&mut self, now_ms: u64) {
+        self.end_writing(now_ms + UNSAVED_MS);
     }
 
     pub(super) fn end_writing(&mut self, now_ms: u64) {
@@ -98,10 +105,12 @@ mod tests {
         bucket.begin_writing(10_000);
         bucket.end_writing(20_000);
         bucket.begin_writing(40_000);
+        bucket.keep_writing(50_000);
         bucket.begin_writing(60_000);
         bucket.end_writing(70_000);
 
-        let own = [15_000, 30_000, 50_000, 65_000, 80_000].map(|time_ms| bucket.was_writing_at(time_ms));
-        assert_eq!(own, [true, false, true, true, false]);
+        let own =
+            [15_000, 30_000, 51_000, 56_000, 65_000, 80_000].map(|time_ms| bucket.was_writing_at(time_ms));
+        assert_eq!(own, [true, false, true, false, true, false]);
     }
 }

@@ -1,12 +1,12 @@
 //! Finds what a migration copies and what it can't, and changes nothing.
 
-use super::{Migration, props};
+use super::{CHECK_RIAK, Migration, props};
 use crate::{
     commands::{
         bucket_type,
         kv::{LISTING_MS, gave_up, source::BucketSource},
     },
-    failure::failure,
+    failure::{Advise, failure},
     output::{Report, visible},
 };
 use anyhow::Context;
@@ -57,6 +57,10 @@ pub(super) struct BucketPlan {
     /// Whether Rondel has keys in it.
     #[serde(skip)]
     pub(super) is_in_use: bool,
+    /// Whether Riak no longer lists it, so that its copy is deleted.
+    pub(super) is_gone: bool,
+    #[serde(skip)]
+    pub(super) keeps_siblings: bool,
 }
 
 impl Migration<'_> {
@@ -83,8 +87,10 @@ impl Migration<'_> {
     ) -> anyhow::Result<()> {
         let kind = Bytes::copy_from_slice(name.as_bytes());
         let of_type = self.riak.call::<RpbGetBucketResp>(&RpbGetBucketTypeReq { r#type: kind.clone() }).await;
-        let of_type = of_type.map_err(gave_up).context("Riak does not give its properties")?.props;
-        let mut buckets = list_buckets(&self.riak, &kind).await?;
+        let of_type = of_type.map_err(gave_up).context("Riak does not give its properties");
+        let of_type = of_type.advise(|| "`riak admin bucket-type list` shows its active types".into())?.props;
+        let listed = list_buckets(&self.riak, &kind).await.advise(|| CHECK_RIAK.into())?;
+        let mut buckets = listed.clone();
         if of_type.datatype.as_deref() == Some(b"hll") {
             survey.not_copied.push(format!("the type {name}: Riak shows only the estimate of a HyperLogLog"));
             survey.leaves_keys |= !buckets.is_empty();
@@ -122,6 +128,7 @@ impl Migration<'_> {
                 is_riak: true,
                 r: None,
                 timeout_ms: self.options.connection.timeout_ms(),
+                lacks_replica: false.into(),
             };
             let props = props::differing(&props::copied(&wanted), &expected);
             survey.buckets.push(BucketPlan {
@@ -129,6 +136,8 @@ impl Migration<'_> {
                 props,
                 source,
                 is_in_use: in_use.contains(&bucket),
+                is_gone: !listed.contains(&bucket),
+                keeps_siblings: wanted.allow_mult() && !wanted.last_write_wins() && !wanted.write_once(),
             });
         }
         Ok(())
@@ -188,8 +197,11 @@ impl Report for Survey {
         {
             writeln!(out, "{} the type {name}{}", if *is_new { "create" } else { "update" }, with(props))?;
         }
-        for BucketPlan { label, props, .. } in &self.buckets {
-            writeln!(out, "copy the bucket {label}{}", with(props))?;
+        for BucketPlan { label, props, is_gone, .. } in &self.buckets {
+            match is_gone {
+                true => writeln!(out, "empty the bucket {label}, which Riak no longer has")?,
+                false => writeln!(out, "copy the bucket {label}{}", with(props))?,
+            }
         }
         self.not_copied.iter().try_for_each(|what| writeln!(out, "not copied: {what}"))
     }
