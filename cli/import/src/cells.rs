@@ -23,6 +23,8 @@ pub(crate) struct Splitter<R> {
     delimiter: u8,
     /// Whether cells may be quoted. Otherwise quotes are literal.
     has_quotes: bool,
+    /// Whether spaces at the start of a cell belong to the delimiter.
+    pub(crate) skips_spaces: bool,
     row_bytes_max: u64,
     line: u64,
 }
@@ -46,6 +48,7 @@ impl<R: BufRead> Splitter<R> {
             text,
             delimiter,
             has_quotes: options.has_quotes,
+            skips_spaces: false,
             row_bytes_max: options.record_bytes_max,
             line,
         }
@@ -93,6 +96,7 @@ impl<R: BufRead> Splitter<R> {
                     }
                     at = At::Begin;
                 }
+                Some(b' ') if self.skips_spaces && at == At::Begin && !row.cells.is_empty() => {}
                 Some(b'"') if self.has_quotes && !matches!(at, At::Plain | At::Past) => {
                     if at == At::Closed {
                         cell.push(b'"');

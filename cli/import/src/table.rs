@@ -29,6 +29,7 @@ pub(crate) fn read(
     };
     let delimiter = named_delimiter.unwrap_or_else(|| delimiter(first, options.has_quotes));
     let mut rows = Splitter::new(text, delimiter, options, 1);
+    rows.skips_spaces = named_delimiter.is_none() && is_spaced(first, delimiter);
     if named_delimiter.is_some() {
         next_filled(&mut rows)?;
     }
@@ -42,6 +43,12 @@ pub(crate) fn read(
         }
     }
     Ok(delimiter)
+}
+
+/// Whether the header has a space after each delimiter, as people type a table.
+fn is_spaced(header: &[u8], delimiter: u8) -> bool {
+    header.contains(&delimiter)
+        && header.split(|byte| *byte == delimiter).skip(1).all(|cell| cell.starts_with(b" "))
 }
 
 /// Returns the next row that has a cell which is not blank.

@@ -31,7 +31,7 @@ fn a_file_says_the_same_however_it_was_saved() {
     let array = "[\n  {\n    \"key\": \"zoë\",\n    \"value\": \"1,50 €\"\n  },\n  {\"key\": 7, \"value\": \"0042\"}\n]\n";
     let csv = "key,value\nzoë,\"1,50 €\"\n7,0042\n";
     let [first, second] = lines.split_inclusive('\n').collect::<Vec<_>>().try_into().unwrap();
-    let files: [(&str, Vec<u8>); 17] = [
+    let files: [(&str, Vec<u8>); 18] = [
         ("lines", lines.into()),
         ("with a byte-order mark", format!("\u{feff}{lines}").into()),
         ("UTF-16", utf16(lines)),
@@ -46,6 +46,7 @@ fn a_file_says_the_same_however_it_was_saved() {
             array.replace("},", "}").replace(['[', ']'], "").replace("\n  ", "\n").into(),
         ),
         ("CSV", csv.into()),
+        ("CSV with spaces after its commas", "key, value\nzoë, \"1,50 €\"\n7, 0042\n".into()),
         ("CSV of fixed width", "key ,value\nzoë ,\"1,50 €\"\n 7  ,0042\n".into()),
         ("TSV", "key\tvalue\nzoë\t1,50 €\n7\t0042\n".into()),
         ("CSV of a spreadsheet", "\u{feff}sep=;\r\nKey;Value;\r\nzoë;1,50 €;\r\n;;\r\n7;0042\r\n".into()),

@@ -121,6 +121,9 @@ fn a_table_comes_out_as_it_went_in(cluster: &Dev) {
                 rondel kv export f1 --rows --output f.csv; rondel kv import f.csv --bucket f2 --key-column id > /dev/null";
     assert_eq!(sh(cluster, &format!("{copy}; rondel kv get f2 @ann")).ok(), r#"{"id":"@ann","f":"=1+2"}"#);
 
+    sh(cluster, "printf 'id,n\\na,1\\nTotal,1\\n' | rondel kv import - --bucket t --key-column id")
+        .warns(&["line 3 looks like"]);
+
     let import_json = |text: &str, key| {
         sh(cluster, &format!("echo '{text}' | rondel kv import - --bucket m --key-column {key}"))
     };

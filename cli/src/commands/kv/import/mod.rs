@@ -182,6 +182,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         ignored_columns: RefCell::default(),
         type_sample: RefCell::default(),
         warned_of_bucket: Cell::new(false),
+        total_line: Cell::new(None),
         lacks_record_fields: Cell::new(false),
         failures: Failures::default(),
         first_failed: Cell::new(u64::MAX),
@@ -247,6 +248,8 @@ struct Import<'a> {
     /// The column types of the first rows that were stored without `--types`.
     type_sample: RefCell<TypeInference>,
     warned_of_bucket: Cell<bool>,
+    /// The line of the latest record, if it looks like a spreadsheet's row of totals.
+    total_line: Cell<Option<u64>>,
     /// Whether a JSON object has had other fields than expected.
     lacks_record_fields: Cell<bool>,
     failures: Failures,
@@ -307,6 +310,7 @@ impl Import<'_> {
             return true;
         };
         self.warn_of_other_bucket(*line, item);
+        self.total_line.set(is_total(&item.key).then_some(*line));
         if self.skip_if_expired(number, *line, item) {
             return true;
         }
@@ -430,6 +434,9 @@ impl Import<'_> {
         self.output.report(&report)?;
         if let Some(key_column) = &self.options.key_column {
             types::advise(self.type_sample.take(), key_column, self.output);
+            if let Some(line) = self.total_line.get() {
+                self.output.warn(format!("line {line} looks like a row of totals, but counts as a record; if it is one, delete its key"));
+            }
         }
         if let Some(error) = self.stopped.take() {
             let first =
@@ -519,6 +526,11 @@ impl Import<'_> {
         self.stopped.borrow_mut().get_or_insert(error);
         self.look_whether_halted();
     }
+}
+
+fn is_total(key: &[u8]) -> bool {
+    let word = key.strip_suffix(b":").unwrap_or(key);
+    ["total", "totals", "grand total", "sum"].iter().any(|total| word.eq_ignore_ascii_case(total.as_bytes()))
 }
 
 enum ImportFailure {
