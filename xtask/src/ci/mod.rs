@@ -168,6 +168,8 @@ fn full_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
     let mut processes = test::process_tests(built)?;
     let process_tests = slow_tests::of(SlowTier::Full, test::PROCESS_TESTS);
     processes.args(&process_tests);
+    let mut training = forward::own_command("dist")?;
+    training.args(["--replay-training", "--program"]).arg(built.program("rondel")?);
 
     let mut steps = vec![
         Step::new("slow-processes", processes).expecting(TestCount::Exactly(process_tests.len())),
@@ -176,6 +178,7 @@ fn full_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
         script("python-newest", built, "client/python/check", &["--newest"])?,
         script("typescript-runtimes", built, "client/typescript/check", &["--runtimes"])?,
         script("web", built, "xtask/web/check", &[])?,
+        Step::new("training", training),
         // These two run in namespaces of their own, so they take no port from the steps above.
         script("kubernetes", built, "xtask/kubernetes/check", &[])?.in_parallel(),
         Step::new("dist", dist_check(built)?).in_parallel(),

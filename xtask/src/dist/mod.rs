@@ -42,6 +42,9 @@ pub(crate) struct Options {
     /// Fail, rather than warn, if this machine can't train a profile
     #[arg(long, conflicts_with_all = ["program", "no_pgo"])]
     pgo: bool,
+    /// Only run the training's workload on --program, and make no package
+    #[arg(long, requires = "program", conflicts_with = "check")]
+    replay_training: bool,
     /// The first port of the training cluster
     #[arg(long, default_value_t = 18_900)]
     base_port: u16,
@@ -67,6 +70,10 @@ struct Package {
 
 /// Leaves everything in the output folder.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
+    if let Some(program) = options.program.as_ref().filter(|_| options.replay_training) {
+        return training::replay(Program::at(program)?.path(), options.base_port);
+    }
+
     // A static program gets no package.
     needs(if options.target.is_some() { &TOOLS[3..] } else { &TOOLS })?;
     let dist: PathBuf = root()?.join(&options.output);

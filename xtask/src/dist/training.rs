@@ -67,6 +67,25 @@ const LARGE_OBJECT_BYTES: usize = 8 << 20;
 
 /// Runs the workload in the directory `work`, and leaves raw profiles in the empty directory `raw`.
 pub(super) fn run(program: &Path, work: &Path, raw: &Path, base_port: u16) -> anyhow::Result<()> {
+    play(program, work, raw, base_port)?;
+
+    let mut written = 0;
+    for file in fs::read_dir(raw)? {
+        let file = file?;
+        let is_server = file.file_name().to_string_lossy().starts_with("server-");
+        written += usize::from(is_server && file.metadata()?.len() > 0);
+    }
+    ensure!(written >= SERVERS, "only {written} of {SERVERS} server processes wrote a profile");
+    Ok(())
+}
+
+/// Runs the workload on a binary that need not be instrumented, to check that each of its commands still works.
+pub(super) fn replay(program: &Path, base_port: u16) -> anyhow::Result<()> {
+    let work = tempfile::tempdir()?;
+    play(program, work.path(), work.path(), base_port)
+}
+
+fn play(program: &Path, work: &Path, raw: &Path, base_port: u16) -> anyhow::Result<()> {
     let rondel = |arguments: &str, profile: &str| {
         println!("$ rondel {arguments}");
         let mut command = Command::new(program);
@@ -83,16 +102,7 @@ pub(super) fn run(program: &Path, work: &Path, raw: &Path, base_port: u16) -> an
     // A process writes its profile only when it exits normally.
     kill(Pid::from_raw(dev.id().try_into()?), Signal::SIGTERM)?;
     dev.wait()?;
-    trained?;
-
-    let mut written = 0;
-    for file in fs::read_dir(raw)? {
-        let file = file?;
-        let is_server = file.file_name().to_string_lossy().starts_with("server-");
-        written += usize::from(is_server && file.metadata()?.len() > 0);
-    }
-    ensure!(written >= SERVERS, "only {written} of {SERVERS} server processes wrote a profile");
-    Ok(())
+    trained
 }
 
 /// Waits until the cluster is ready, and sends it the workload.
