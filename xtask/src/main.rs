@@ -14,6 +14,7 @@ mod fix;
 mod forward;
 mod git;
 mod histories;
+mod instructions;
 mod interface;
 mod mutants;
 mod outside;
@@ -73,6 +74,8 @@ enum Task {
     Fuzz(ForwardedArgs),
     /// Benchmark a cluster of real processes; docs/operating/benchmarks.md has the results
     Bench(ForwardedArgs),
+    /// Count the instructions and cache misses of a get and a put on simulated nodes; needs valgrind
+    Instructions,
     /// Grow and shrink a cluster of real processes under load, while nodes are killed, frozen and wiped
     Elastic(ForwardedArgs),
     /// Upgrade a cluster of an earlier revision node by node, under load
@@ -112,6 +115,7 @@ fn main() -> ExitCode {
         Task::Mutants(options) => mutants::run(&options),
         Task::Fuzz(arguments) => forward::to_sim("fuzz", &arguments),
         Task::Bench(arguments) => forward::to_bench("bench", &arguments),
+        Task::Instructions => instructions::run(),
         Task::Elastic(arguments) => forward::to_bench("elastic", &arguments),
         Task::Upgrade(arguments) => forward::to_bench("upgrade", &arguments),
         Task::Links(arguments) => forward::to_bench("links", &arguments),

@@ -6,6 +6,7 @@ mod allocator;
 mod dt;
 mod kv;
 mod mapreduce;
+mod pb_client;
 mod s3;
 mod search;
 mod server;

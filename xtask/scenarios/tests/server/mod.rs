@@ -23,17 +23,18 @@ mod stops;
 mod touched_rows;
 mod transactions;
 
-use bytes::{Buf, BytesMut};
+use crate::pb_client::{PORT, ask, connect};
+use bytes::BytesMut;
 use metrics::NoopRecorder;
 use rondel_access::Access;
 use rondel_core::{
     Cluster,
     node::{Builder, NodeConfig},
-    testing::{Control, Shape, Sim, TestCluster},
+    testing::{Shape, Sim, TestCluster},
 };
 use rondel_dt::DtVnode;
 use rondel_kv::{Client, Config, KvVnode, PropsChange, VnodeConfig};
-use rondel_proto::riak::{Coded, messages::*, pbc};
+use rondel_proto::riak::{messages::*, pbc};
 use rondel_server::{
     Guard, NodeServices,
     audit::Audit,
@@ -45,8 +46,6 @@ use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream},
     sync::watch,
 };
-
-const PORT: u16 = 8087;
 
 #[test]
 fn a_client_finds_through_another_node_what_a_dead_one_has_taken() {
@@ -217,27 +216,6 @@ fn a_slow_line_is_only_slow_and_a_silent_one_is_cut() {
         assert_eq!(silent.read(&mut part).await.unwrap(), 0);
         assert!(env.now() - begun <= 2 * PbLimits::default().transfer);
     });
-}
-
-fn connect(control: &Control, node: u32) -> io::Result<DuplexStream> {
-    control.connect(node, PORT)
-}
-
-/// Sends a request, and reads its answer.
-async fn ask<M: Coded, A: Coded + Default>(client: &mut DuplexStream, request: &M) -> io::Result<A> {
-    let mut bytes = BytesMut::new();
-    pbc::put(&mut bytes, request).unwrap();
-    client.write_all(&bytes).await?;
-    bytes.clear();
-    loop {
-        if let Some(frame) = pbc::take_frame(&mut bytes, pbc::FRAME_BYTES_MAX).unwrap() {
-            assert_eq!(frame.code, A::CODE as u8, "{}", frame.payload.chunk().escape_ascii());
-            return Ok(pbc::decode(frame.payload).unwrap());
-        }
-        if client.read_buf(&mut bytes).await? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-    }
 }
 
 /// Erlang's client ends with its connection, and the program with it.

@@ -2,37 +2,28 @@
 //!
 //! Nothing here may depend on the machine or on real time. See "Request costs" in docs/internals/testing.md.
 
+mod fixture;
 mod http;
 mod limits;
 
-use super::{PORT, ask, connect};
-use crate::allocator::Allocated;
+use crate::{
+    allocator::Allocated,
+    pb_client::{ask, connect},
+};
 use bytes::Bytes;
+use fixture::{DRAIN, MINUTE, listen, simulate};
 use http::HttpClients;
 use limits::{Costs, Counts};
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
-use rondel_access::Access;
 use rondel_core::{
-    Cluster,
-    node::{Builder, NodeConfig},
+    node::NodeConfig,
     store::row::Body,
-    testing::{Link, RowKind, Shape, Sim, TestCluster},
+    testing::{RowKind, TestCluster},
 };
-use rondel_dt::DtVnode;
-use rondel_dynamodb::TableStore;
-use rondel_kv::{Bucket, Client, ConsistentObject, KvVnode, VnodeConfig};
+use rondel_kv::Bucket;
 use rondel_proto::riak::messages::{RpbContent, RpbGetReq, RpbGetResp, RpbPutReq, RpbPutResp};
-use rondel_search::Search;
-use rondel_server::{
-    Guard, NodeServices,
-    admission::SlowLog,
-    audit::Audit,
-    interfaces::{ListenerContext, Serve},
-    links::CarriesBuckets,
-    tls::{Tls, TlsFiles},
-};
-use std::{sync::Arc, time::Duration};
-use tokio::{io::DuplexStream, sync::watch};
+use rondel_server::interfaces::ListenerContext;
+use std::time::Duration;
+use tokio::io::DuplexStream;
 
 const NODES: u32 = 4;
 /// Each node receives an equal share of a phase's 1,000 requests, so that their positions on the ring even out.
@@ -41,51 +32,17 @@ const REQUESTS_PER_NODE: usize = 250;
 const WARM_UP_REQUESTS_PER_NODE: usize = 25;
 const VALUE_BYTES: usize = 1_024;
 const BUCKET: &str = "costs";
-/// The last replica of a put has answered by then.
-const DRAIN: Duration = Duration::from_millis(20);
-const MINUTE: Duration = Duration::from_secs(60);
 
 #[test]
 fn gets_puts_and_an_idle_minute_stay_within_the_budget() {
     // Random rounds of anti-entropy would blur the short phases, so only the idle cluster has them.
-    let mut costs = simulate(Duration::MAX, count_requests);
-    let idle = simulate(NodeConfig::new("", "").exchange_every, async |cluster, _| {
+    let mut costs = simulate(NODES, Duration::MAX, count_requests);
+    let idle = simulate(NODES, NodeConfig::new("", "").exchange_every, async |cluster, _| {
         count(cluster, cluster.control().sleep(MINUTE)).await
     });
 
     costs.insert("idle_minute".into(), idle);
     limits::enforce(&costs);
-}
-
-/// Runs a scenario on an empty cluster that has finished the work of its start.
-fn simulate<T>(
-    anti_entropy_interval: Duration,
-    scenario: impl AsyncFnOnce(&TestCluster, &[ListenerContext<'_>]) -> T,
-) -> T {
-    let sim = Sim::new(1);
-    sim.net().set_links(Link::perfect());
-    let recorder = Arc::new(PrometheusBuilder::new().build_recorder());
-    let application = {
-        let recorder = recorder.clone();
-        move |builder: Builder| add_vnodes(builder.recorder(recorder.clone()))
-    };
-    let cluster = TestCluster::with_config(&sim, Shape::of(NODES), application, move |_, config| {
-        config.exchange_every = anti_entropy_interval;
-    });
-
-    sim.run_until(async {
-        cluster.form().await;
-        let mut contexts = Vec::new();
-        for node in cluster.nodes() {
-            // Random stalls of a disk would change how much background work falls into a phase.
-            sim.disk(node).set_slowness(0.01);
-            contexts.push(serve(&cluster.node(node).await, &recorder));
-        }
-
-        // The phases then begin and end between two runs of the jobs that run once a minute.
-        sim.sleep(MINUTE * 3 / 2).await;
-        scenario(&cluster, &contexts).await
-    })
 }
 
 /// The phases follow each other at once, so that they end before the stores flush.
@@ -212,50 +169,4 @@ async fn stored_bytes(cluster: &TestCluster) -> u64 {
         }
     }
     bytes
-}
-
-/// Adds the vnodes of `rondel-node`, except that of the admin listener.
-fn add_vnodes(builder: Builder) -> Builder {
-    let builder = builder
-        .service::<KvVnode>(VnodeConfig::default())
-        .service::<DtVnode>(())
-        .register::<ConsistentObject>()
-        .transactions()
-        .call_logs();
-    rondel_dynamodb::add_services(rondel_access::counting(rondel_s3::add_services(builder)))
-}
-
-/// Starts the services and the Protocol Buffers listener as `rondel-node` does, with its metrics and its slow log.
-fn serve<'a>(cluster: &Cluster, recorder: &'a Arc<PrometheusRecorder>) -> ListenerContext<'a> {
-    let env = cluster.env();
-    let access = Access::new(cluster, false);
-    let tls = Tls::new(env, TlsFiles::default(), Vec::new(), &**recorder);
-    let audit = Audit::new(env, None, &**recorder).unwrap();
-    let slow_log = SlowLog::new(cluster, Duration::from_millis(500), &**recorder);
-    let guard =
-        Guard::new(env, access.clone(), tls, audit, &[]).with_recorder(&**recorder).with_slow_log(slow_log);
-
-    let s3_config = rondel_s3::Config { recorder: recorder.clone(), ..rondel_s3::Config::default() };
-    let search_config = rondel_search::Config { recorder: recorder.clone(), disk_reserve_bytes: 0 };
-    let mut node = NodeServices::new(cluster, Client::new(cluster, rondel_kv::Config::default()), guard);
-    node.search = Some(Search::start(cluster, search_config));
-    node.registry = node
-        .registry
-        .with_s3(rondel_s3::Store::start(cluster, s3_config))
-        .with_tables(TableStore::start(cluster, &**recorder));
-    rondel_server::cleanup::start(&node.registry, access.clone());
-    cluster.keep_links(Arc::new(CarriesBuckets::from_registry(&node.registry).with_access(access)));
-
-    let context = ListenerContext::new(Arc::new(node), &**recorder, Arc::new(String::new), 100);
-    listen(&context, PORT, rondel_server::pbc::open_with(&context));
-    context
-}
-
-fn listen(context: &ListenerContext<'_>, port: u16, serve: Serve) {
-    let env = context.node.cluster.env();
-    let listener = env.listen(([0, 0, 0, 0], port).into()).unwrap();
-    env.spawn("clients", async move {
-        let (_stop, stopped) = watch::channel(false);
-        serve(listener, stopped).await;
-    });
 }
