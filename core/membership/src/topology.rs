@@ -478,7 +478,7 @@ impl Topology {
     /// Whether this node receives writes for any of a partition's first `n` slots.
     #[must_use]
     pub fn is_mine(&self, partition: Partition, n: u8) -> bool {
-        self.slots(partition).written_slots(self.me, usize::from(n)) != 0
+        self.my_slots(partition) & !u16::MAX.unbounded_shl(n.into()) != 0
     }
 
     /// Returns the bitmask of a partition's slots for which this node receives writes.

@@ -342,17 +342,19 @@ pub fn coordinators(shared: &Shared, topology: &Topology, spec: &WriteSpec) -> S
     let reach = shared.reach(shared.master.services[spec.service].code);
     let preferences = topology.preference_list(topology.partition(spec.at.position));
     let list = preferences.active(usize::from(spec.quorum.n), Use::Write, |node| reach.up(node));
-    let mut entries = SmallVec::<Serving, 4>::from(list.entries());
-    entries.sort_by_key(|entry| {
-        let node = entry.node;
+    let is_moving = !topology.slots(list.partition()).is_stable();
+
+    let mut ranked = SmallVec::<_, 4>::new();
+    for &Serving { node, owned, .. } in list.entries() {
         let unwilling = reach.reluctant(node) || reach.lacking(node);
         // A node that is still receiving its slots may not have the current row.
-        let arrives = entry.owned != 0 && arrives(topology, spec, node);
+        let arrives = is_moving && owned != 0 && arrives(topology, spec, node);
         let is_worse = (unwilling, node != shared.me, reach.demoted(node));
         // The first owner follows slot order, on which all nodes agree.
-        (entry.owned == 0, arrives, (!spec.by_first_owner).then_some(is_worse))
-    });
-    entries.iter().map(|entry| entry.node).collect()
+        ranked.push(((owned == 0, arrives, (!spec.by_first_owner).then_some(is_worse)), node));
+    }
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.iter().map(|(_, node)| *node).collect()
 }
 
 fn arrives(topology: &Topology, spec: &WriteSpec, node: NodeId) -> bool {

@@ -338,19 +338,21 @@ fn asks_of(list: &ActiveList) -> SmallVec<Ask, 3> {
     let serves = |node, seat: &Seat| {
         seat.member.node == node && list.entry(node).is_some_and(|entry| entry.owned >> seat.slot & 1 == 1)
     };
-    let ask = |entry: &Serving| {
-        let stands_for =
-            |seat: &Seat| entry.stand_in >> seat.slot & 1 == 1 && !serves(seat.member.node, seat);
-        Ask {
-            node: entry.node,
-            owned: entry.owned,
-            stand_in: entry.stand_in,
+
+    let mut asks = SmallVec::new();
+    for &Serving { node, owned, stand_in } in list.entries() {
+        let is_own = |seat: &&Seat| seat.member.node == node && owned >> seat.slot & 1 == 1;
+        let stands_for = |seat: &Seat| stand_in >> seat.slot & 1 == 1 && !serves(seat.member.node, seat);
+        asks.push(Ask {
+            node,
+            owned,
+            stand_in,
             state: AskState::Unsent,
-            member: list.seats().iter().find(|seat| serves(entry.node, seat)).map(|seat| seat.member),
+            member: list.seats().iter().find(is_own).map(|seat| seat.member),
             stands_for: mask_of(list.seats(), stands_for),
-        }
-    };
-    list.entries().iter().map(ask).collect()
+        });
+    }
+    asks
 }
 
 /// Returns the nodes that cover seat number `at` if exactly the selected requests succeed.
@@ -360,16 +362,48 @@ fn filler(seats: &[Seat], at: usize, asks: &[Ask], counts: &impl Fn(&Ask) -> boo
         let in_person = ask.member == Some(seats[at].member);
         if in_person || ask.stands_for >> at & 1 == 1 {
             filler.in_person |= in_person;
-            filler.all |=
-                1 << asks.iter().position(|other| other.node == ask.node).expect("it is one of them");
+            filler.all |= node_bit(asks, ask.node);
         }
     }
     filler
 }
 
-/// Returns what the selected requests achieve if they succeed. A request calls this many times, so it allocates only
-/// while a slot is moving.
+/// Returns the bit that stands for a node in a set: that of its first request.
+fn node_bit(asks: &[Ask], node: NodeId) -> u128 {
+    1 << asks.iter().position(|ask| ask.node == node).expect("the node has a request")
+}
+
+/// Returns what the selected requests achieve if they succeed. A request calls this many times.
 fn count(seats: &[Seat], asks: &[Ask], counts: impl Fn(&Ask) -> bool) -> Achieved {
+    let is_moving = seats.array_windows().any(|[left, right]| left.slot == right.slot);
+    if is_moving { count_moving(seats, asks, &counts) } else { count_stable(seats, asks, counts) }
+}
+
+/// As [`count`], if each slot has one seat.
+fn count_stable(seats: &[Seat], asks: &[Ask], counts: impl Fn(&Ask) -> bool) -> Achieved {
+    let mut covered = 0;
+    let mut covered_in_person = 0;
+    let mut nodes = 0_u128;
+    for ask in asks.iter().filter(|ask| counts(ask)) {
+        let in_person = ask.member.map_or(0, |member| mask_of(seats, |seat| seat.member == member));
+        if in_person | ask.stands_for != 0 {
+            covered |= in_person | ask.stands_for;
+            covered_in_person |= in_person;
+            nodes |= node_bit(asks, ask.node);
+        }
+    }
+
+    let number = |ones: u32| u8::try_from(ones).expect("at most 128 asks");
+    Achieved {
+        slots: number(covered.count_ones()),
+        nodes: number(nodes.count_ones()),
+        owners: number(covered_in_person.count_ones()),
+    }
+}
+
+/// As [`count`], for any seats.
+#[cold]
+fn count_moving(seats: &[Seat], asks: &[Ask], counts: &dyn Fn(&Ask) -> bool) -> Achieved {
     let (mut achieved, mut nodes, mut sides) = (Achieved::default(), 0, Vec::new());
     let mut first = 0;
     for slot in seats.chunk_by(|left, right| left.slot == right.slot) {
@@ -427,5 +461,6 @@ fn fewest(nodes: u128, sides: &[(u128, u128)]) -> u32 {
 }
 
 fn bits(mask: u32) -> impl Iterator<Item = usize> {
-    (0..32).filter(move |at| mask >> at & 1 == 1)
+    let remaining = std::iter::successors(Some(mask), |mask| Some(mask & mask.wrapping_sub(1)));
+    remaining.take_while(|mask| *mask != 0).map(|mask| mask.trailing_zeros() as usize)
 }

@@ -245,6 +245,11 @@ impl PreferenceList {
     #[must_use]
     pub fn active(&self, n: usize, use_: Use, up: impl Fn(NodeId) -> bool) -> ActiveList {
         let mut list = self.strict(n, use_, &up);
+        let owned_seats: u32 = list.entries.iter().map(|entry| entry.owned.count_ones()).sum();
+        if owned_seats as usize == list.seats.len() {
+            return list;
+        }
+
         let mut down: Vec<u8> =
             list.seats.iter().filter(|seat| !up(seat.member.node)).map(|seat| seat.slot).collect();
         down.dedup();
@@ -297,14 +302,16 @@ impl PreferenceList {
     }
 
     fn seats(&self, n: usize, use_: Use) -> (SmallVec<Seat, 3>, u8) {
-        let slots = (0u8..).zip(self.slots.iter().take(n.min(REPLICAS_MAX)));
-        let count = slots.clone().count();
-        let seats = slots.flat_map(|(slot, entry)| {
-            let writes = (use_ == Use::Write).then(|| entry.write_set());
-            let reads = (use_ == Use::Read).then(|| entry.read_node()).flatten();
-            writes.into_iter().flatten().chain(reads).map(move |member| Seat { slot, member })
-        });
-        (seats.collect(), u8::try_from(count).expect("a partition has at most 16 slots"))
+        let slots = &self.slots[..n.min(REPLICAS_MAX).min(self.slots.len())];
+        let mut seats = SmallVec::new();
+        for (slot, entry) in (0u8..).zip(slots) {
+            let add = |member| seats.push(Seat { slot, member });
+            match use_ {
+                Use::Write => entry.write_set().for_each(add),
+                Use::Read => entry.read_node().into_iter().for_each(add),
+            }
+        }
+        (seats, u8::try_from(slots.len()).expect("a partition has at most 16 slots"))
     }
 
     /// Returns the fallbacks that are up and not yet in the list, best first.
