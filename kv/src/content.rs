@@ -1,6 +1,9 @@
 //! Object content: a value and its metadata.
 
-use rondel_core::{proto::Wire, wire};
+use rondel_core::{
+    proto::{Wire, hasher::BufferedHasher},
+    wire,
+};
 
 /// One value with its metadata: what a client writes, and what a reader gets of each sibling.
 ///
@@ -140,7 +143,7 @@ const LINK_BYTES: usize = 36;
 
 /// Hashes a sequence of fields unambiguously.
 #[derive(Default)]
-pub(crate) struct Fields(blake3::Hasher);
+pub(crate) struct Fields(BufferedHasher);
 
 impl Fields {
     pub(crate) fn number(&mut self, number: u64) {
@@ -157,8 +160,8 @@ impl Fields {
         self.bytes(bytes.unwrap_or_default());
     }
 
-    pub(crate) fn finish(&self) -> [u8; 16] {
-        *self.0.finalize().as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes")
+    pub(crate) fn finish(&mut self) -> [u8; 16] {
+        self.0.finish()
     }
 }
 

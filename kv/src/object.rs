@@ -17,7 +17,7 @@ use crate::{
 };
 use rondel_core::{
     causal::{Dot, Entries, Hlc, VersionVector, kept},
-    proto::{Msg, Wire, id::RequestId},
+    proto::{Msg, Wire, hasher::BufferedHasher, id::RequestId},
     vnode::{Digest, Merged, Settled},
     wire,
 };
@@ -202,12 +202,11 @@ pub(crate) fn last_modified_us(hlc: Hlc) -> u64 {
 
 /// Returns the entity tag of the write with this dot.
 pub(crate) fn vtag(dot: Dot) -> String {
-    let mut hasher = blake3::Hasher::new();
+    let mut hasher = BufferedHasher::default();
     for number in [dot.actor.incarnation.0, dot.actor.birth, dot.counter] {
         hasher.update(&number.to_le_bytes());
     }
-    let hash = hasher.finalize();
-    base62(u128::from_le_bytes(*hash.as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes")))
+    base62(u128::from_le_bytes(hasher.finish()))
 }
 
 /// Marks an id as generated for a client that supplied none. Riak clients supply none, and expect every write without a

@@ -17,6 +17,8 @@ pub mod adapter;
 pub mod frame;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+#[doc(hidden)]
+pub mod hasher;
 pub mod hello;
 pub mod id;
 pub mod message;

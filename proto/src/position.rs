@@ -2,7 +2,7 @@
 //!
 //! Rows on disk are ordered by position, so these functions must never change. Golden values in the tests pin them.
 
-use crate::id::Position;
+use crate::{hasher::BufferedHasher, id::Position};
 
 /// The top bits of a position that a placed key shares with its group. The largest ring selects a partition by as many
 /// bits, so no ring divides a group.
@@ -67,12 +67,12 @@ pub fn group_prefix(key: &[u8]) -> &[u8] {
 /// The lengths keep `["ab", "c"]` and `["a", "bc"]` apart.
 #[must_use]
 pub fn position_of(parts: &[&[u8]]) -> Position {
-    let mut hasher = blake3::Hasher::new();
+    let mut hasher = BufferedHasher::default();
     for part in parts {
         hasher.update(&(part.len() as u64).to_be_bytes());
         hasher.update(part);
     }
-    Position(hasher.finalize().as_bytes()[..8].iter().fold(0, |number, &byte| number << 8 | u64::from(byte)))
+    Position(u64::from_be_bytes(hasher.finish()))
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 use super::{entries::Index, schema::layouts::Layouts};
 use rondel_proto::{
     Msg, Wire,
+    hasher::BufferedHasher,
     id::{Actor, Dot, RequestId},
 };
 
@@ -19,14 +20,12 @@ impl Digest {
     /// Returns the first 8 bytes of the BLAKE3 hash of the length-prefixed `parts`.
     #[must_use]
     pub fn of(parts: &[&[u8]]) -> Self {
-        let mut hasher = blake3::Hasher::new();
+        let mut hasher = BufferedHasher::default();
         for part in parts {
             hasher.update(&(part.len() as u64).to_le_bytes());
             hasher.update(part);
         }
-        let hash = hasher.finalize();
-        let prefix = hash.as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes");
-        Self(u64::from_le_bytes(*prefix))
+        Self(u64::from_le_bytes(hasher.finish()))
     }
 }
 
