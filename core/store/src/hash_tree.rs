@@ -55,7 +55,13 @@ impl SumChange {
         let (table, position) = (at.table, at.position);
         let added = place(after).map(|(n, by)| Self { table, position, n, by });
         let taken = place(before).map(|(n, by)| Self { table, position, n, by: by.wrapping_neg() });
-        let changes = if before == after { [None, None] } else { [taken, added] };
+        let changes = match (taken, added) {
+            _ if before == after => [None, None],
+            (Some(taken), Some(added)) if taken.n == added.n => {
+                [Some(Self { by: added.by.wrapping_add(taken.by), ..added }), None]
+            }
+            _ => [taken, added],
+        };
         changes.into_iter().flatten()
     }
 }
