@@ -242,6 +242,13 @@ impl Row {
         bytes.first().is_some_and(|tag| RowTag(*tag).is_partial())
     }
 
+    /// Returns the tag of an encoded row, if this release knows it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tag_of(bytes: &[u8]) -> Option<RowTag> {
+        RowTag::read(*bytes.first()?)
+    }
+
     /// Decodes a row already verified with [`Row::is_sound`]. The body is a slice of `bytes`.
     ///
     /// # Errors

@@ -70,7 +70,7 @@ use crate::{
     transport::Transport,
     vnode::{
         Storage,
-        master::{RowRequest, VnodeMaster, core_message},
+        master::{FoundItem, RowRequest, VnodeMaster, core_message},
         schema::former,
     },
 };
@@ -490,14 +490,25 @@ impl Shared {
     }
 
     fn send_to_self(&self, service: usize, message: Outgoing, reply: ReplyTo) {
+        if let Some(found) = self.start_on_self(service, message, reply) {
+            found.answer();
+        }
+    }
+
+    /// Sends a request to this node, but leaves the response to the caller if a fetch finds its item at once.
+    pub(crate) fn start_on_self(
+        &self,
+        service: usize,
+        message: Outgoing,
+        reply: ReplyTo,
+    ) -> Option<FoundItem> {
         let reply = self.trace_local(|| CallTarget::of(service, &message), reply);
         let Outgoing { head, key, body, deadline } = message;
-        match self.topology() {
-            Some(topology) => {
-                self.master.own_request(&topology, service, RowRequest { head, key, body, deadline, reply });
-            }
-            None => reply.fail(FailureCode::NotServing),
-        }
+        let Some(topology) = self.topology() else {
+            reply.fail(FailureCode::NotServing);
+            return None;
+        };
+        self.master.start_request(&topology, service, RowRequest { head, key, body, deadline, reply })
     }
 
     /// Admission control for a new write. A write that frees space may use the disk's last reserve.

@@ -130,9 +130,21 @@ impl FetchedRow<'_> {
     /// Returns the digest in the row's header, unless the item has been converted from another schema version.
     fn stored_digest(&self, service: &ErasedService) -> Option<Digest> {
         let stored = self.stored?;
-        let layout = Row::decode_sound(stored).ok()?.tag.layout();
+        let layout = Row::tag_of(stored)?.layout();
         Notes::of(stored).digest.filter(|_| layout == service.layouts.tag().layout()).map(Digest)
     }
+}
+
+/// The response to a fetch that has not waited for a lane.
+pub(crate) enum ImmediateAnswer {
+    Encoded(Outcome),
+    /// A small item with its stored digest, and with nothing else to report. [`item_answer`] encodes it.
+    Item(Bytes, Digest),
+}
+
+/// Encodes the response for an item without a staleness report, and outside lost ranges.
+pub(crate) fn item_answer(item: &[u8]) -> Bytes {
+    [&[ITEM], item].concat().into()
 }
 
 /// Answers a fetch on the calling thread. Returns `None` if it is left to the lane.
@@ -142,21 +154,21 @@ pub(crate) fn answer_at_once(
     wanted: FetchOptions,
     is_arriving: bool,
     memory: &JobMemory,
-) -> Option<Outcome> {
+) -> Option<ImmediateAnswer> {
     let store = &**context.store(service.storage);
     let lacked = store.lacks(at.position) || is_arriving;
 
     let mut found = look_up(store, at, RowBudget::SMALL_BYTES)?;
-    let mut _charge = None;
+    let mut charge = None;
     if let Err(row_bytes) = found {
         if !memory.limit.allows(row_bytes) {
-            return Some(Err(too_large(row_bytes)));
+            return Some(ImmediateAnswer::Encoded(Err(too_large(row_bytes))));
         }
         // Hashing a large value would hold up the requests of this thread.
         if wanted.outline {
             return None;
         }
-        _charge = Some(context.row_budget.try_charge(RowRole::Replica, memory.client, row_bytes)?);
+        charge = Some(context.row_budget.try_charge(RowRole::Replica, memory.client, row_bytes)?);
         found = look_up(store, at, row_bytes)?;
     }
 
@@ -176,7 +188,17 @@ pub(crate) fn answer_at_once(
         content = content.where_rows_are_lacking();
     }
     let row = FetchedRow { stored: stored.as_ref(), content: &content, in_gap };
-    Some(answer(service, at, &row, wanted, context.lack(wanted, at).as_ref()))
+    let lack = context.lack(wanted, at);
+
+    let is_plain = !(wanted.digest || wanted.outline || in_gap || content.is_partial());
+    if is_plain
+        && lack.is_none()
+        && charge.is_none()
+        && let Some(((item, _), digest)) = content.item().zip(row.stored_digest(service))
+    {
+        return Some(ImmediateAnswer::Item(item.clone(), digest));
+    }
+    Some(ImmediateAnswer::Encoded(answer(service, at, &row, wanted, lack.as_ref())))
 }
 
 /// Returns a row and whether it came from memory, or else its size if that exceeds `bytes_max`. `None` if the lookup would

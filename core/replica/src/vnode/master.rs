@@ -8,7 +8,7 @@ use super::{
     acceptors::Acceptors,
     delta::interval::Interval,
     fence::Fence,
-    fetch::{self, FetchOptions},
+    fetch::{self, FetchOptions, ImmediateAnswer},
     garbage::{expiry::ExpiryTallies, histories::Histories},
     lane::{
         Lane,
@@ -213,28 +213,52 @@ impl VnodeMaster {
             let why = "the key does not hash to the requested position";
             return request.reply.send(Err(Failure::because(FailureCode::BadRequest, why)));
         }
-        self.own_request(topology, service, request);
+        if let Some(found) = self.start_request(topology, service, request) {
+            found.answer();
+        }
     }
 
-    /// Handles a request of this node, which has hashed the key already.
-    pub(crate) fn own_request(&self, topology: &Topology, service: usize, request: RowRequest) {
-        let RowRequest { head, key, mut body, deadline, reply } = request;
+    /// Handles a request whose position is known to be right. If a fetch finds its item at once, the caller must respond.
+    pub(crate) fn start_request(
+        &self,
+        topology: &Topology,
+        service: usize,
+        request: RowRequest,
+    ) -> Option<FoundItem> {
+        let (service, request) = self.accept(topology, service, request)?;
+        if request.head.message == core_message::FETCH {
+            return self.fetch(topology, service, request);
+        }
+        self.queue(topology, service, request);
+        None
+    }
+
+    /// Checks and counts a request. Returns it with the service in use, unless it has failed or belongs to a vnode with its
+    /// own state or to a register.
+    fn accept(
+        &self,
+        topology: &Topology,
+        service: usize,
+        request: RowRequest,
+    ) -> Option<(usize, RowRequest)> {
+        let RowRequest { head, key, body, deadline, reply } = request;
         if head.flags & (flags::REPAIR | flags::LAZY) == 0 {
             self.demand.note();
         }
         let partition = topology.partition(head.position);
-        let service = match self.admit(topology, service, &head) {
-            Ok(service) => service,
-            Err(failure) => return reply.send(Err(failure)),
-        };
         // A sender with an old `ver` may not know the slot's next owner, which would then miss the write.
-        if let Err(failure) = fence(topology, partition, &head) {
-            reply.send(Err(failure));
-            return;
-        }
+        let admitted = self.admit(topology, service, &head);
+        let service = match admitted.and_then(|service| fence(topology, partition, &head).map(|()| service)) {
+            Ok(service) => service,
+            Err(failure) => {
+                reply.send(Err(failure));
+                return None;
+            }
+        };
         if let Some(stateful) = self.stateful_service(service) {
             let op = LaneOp::Request(SlotRequest { head, key, body, deadline });
-            return stateful.post(partition, LaneJob { op, reply });
+            stateful.post(partition, LaneJob { op, reply });
+            return None;
         }
         let reply = match head.flags & flags::REPAIR {
             0 => {
@@ -246,9 +270,52 @@ impl VnodeMaster {
             }
             _ => reply,
         };
+
+        let request = RowRequest { head, key, body, deadline, reply };
         if self.services[service].holds_registers() {
-            return self.register_request(topology, service, RowRequest { head, key, body, deadline, reply });
+            self.register_request(topology, service, request);
+            return None;
         }
+        Some((service, request))
+    }
+
+    /// Answers or queues an accepted fetch, unless it returns the item.
+    fn fetch(&self, topology: &Topology, service: usize, request: RowRequest) -> Option<FoundItem> {
+        let RowRequest { head, key, deadline, reply, .. } = request;
+        let partition = topology.partition(head.position);
+        let at = self.row(service, head.position, key);
+        let wanted = FetchOptions::of(&head);
+        let memory = JobMemory { limit: RowLimit(head.stand_in), ..memory_of(&head) };
+        let is_arriving = head.slots != 0 && topology.is_arriving(partition);
+
+        let row = (&self.services[service], &at);
+        match fetch::answer_at_once(&self.context, row, wanted, is_arriving, &memory) {
+            Some(ImmediateAnswer::Item(item, digest)) => return Some(FoundItem { item, digest, reply }),
+            Some(ImmediateAnswer::Encoded(outcome)) => reply.send(outcome),
+            None => {
+                let op = Op::Fetch(wanted);
+                let fence = Fence::of(&head);
+                let request_id = head.request_id;
+                self.submit(Job {
+                    service,
+                    partition,
+                    at,
+                    op,
+                    fence,
+                    request_id,
+                    n: 0,
+                    deadline,
+                    reply,
+                    memory,
+                });
+            }
+        }
+        None
+    }
+
+    /// Queues any other accepted request.
+    fn queue(&self, topology: &Topology, service: usize, request: RowRequest) {
+        let RowRequest { head, key, mut body, deadline, reply } = request;
         let is_timed = core_message::is_replica_write(head.message) && head.flags & flags::TIMED != 0;
         let reply = if is_timed { self.clock.stamp(reply) } else { reply };
         let (op, n) = match head.message {
@@ -268,7 +335,6 @@ impl VnodeMaster {
                 let n = interval.n;
                 (Op::Deltas { interval, stand_in: head.stand_in, lazy: head.flags & flags::LAZY != 0 }, n)
             }
-            core_message::FETCH => (Op::Fetch(FetchOptions::of(&head)), 0),
             core_message::LOWER => match (body.try_get_u8(), body.try_get_u64_le()) {
                 (Ok(n), Ok(digest)) if n > 0 => (Op::Lower { digest: Digest(digest) }, n),
                 _ => return reply.fail(FailureCode::BadRequest),
@@ -280,15 +346,8 @@ impl VnodeMaster {
             }
         };
         let at = self.row(service, head.position, key);
-        let mut memory = memory_of(&head);
-        if let Op::Fetch(wanted) = op {
-            memory.limit = RowLimit(head.stand_in);
-            let is_arriving = head.slots != 0 && topology.is_arriving(partition);
-            let row = (&self.services[service], &at);
-            if let Some(answer) = fetch::answer_at_once(&self.context, row, wanted, is_arriving, &memory) {
-                return reply.send(answer);
-            }
-        }
+        let partition = topology.partition(head.position);
+        let memory = memory_of(&head);
         let (fence, request_id) = (Fence::of(&head), head.request_id);
         self.submit(Job { service, partition, at, op, fence, request_id, n, deadline, reply, memory });
     }
@@ -508,6 +567,20 @@ pub struct RowRequest {
     pub body: Bytes,
     pub deadline: Instant,
     pub reply: ReplyTo,
+}
+
+/// The item that a fetch has found at once, and the responder that still awaits it.
+pub(crate) struct FoundItem {
+    pub(crate) item: Bytes,
+    /// The digest that the item's row stores.
+    pub(crate) digest: Digest,
+    pub(crate) reply: ReplyTo,
+}
+
+impl FoundItem {
+    pub(crate) fn answer(self) {
+        self.reply.send(Ok(fetch::item_answer(&self.item)));
+    }
 }
 
 pub struct HintRemoval {

@@ -12,7 +12,7 @@ use crate::{
     quorum::{Achieved, Quorum},
     ring::Partition,
     topology::Topology,
-    vnode::{Digest, fetch},
+    vnode::{Digest, fetch, master::FoundItem},
 };
 use bytes::Bytes;
 use rondel_proto::{frame::flags, id::NodeId};
@@ -26,6 +26,8 @@ pub(super) struct FastRead {
     owners: SmallVec<(NodeId, u16), 2>,
     sent_at: Instant,
     answers: Inbox<Incoming>,
+    /// The first owner's item and its digest, if that is this node. It then is not among the `answers`.
+    own: Option<(Bytes, Digest)>,
 }
 
 impl FastRead {
@@ -51,7 +53,7 @@ impl FastRead {
         }
         ranked.sort_unstable();
         let owners = ranked.into_iter().take(need.into()).map(|(_, slots, node)| (node, slots)).collect();
-        let read = Self { partition, owners, sent_at, answers: Inbox::default() };
+        let mut read = Self { partition, owners, sent_at, answers: Inbox::default(), own: None };
         if read.has_hint_holders(shared) {
             return None;
         }
@@ -59,12 +61,17 @@ impl FastRead {
         for (index, (node, slots)) in read.owners.iter().copied().enumerate() {
             let flags = if index == 0 { 0 } else { flags::DIGEST };
             let reply = read.answers.reply_to(index);
-            shared.send(
-                node,
-                spec.service,
-                spec.fetch(shared, topology.ver(partition), slots, flags, limit),
-                reply,
-            );
+            let request = spec.fetch(shared, topology.ver(partition), slots, flags, limit);
+            if index > 0 || node != shared.me {
+                shared.send(node, spec.service, request, reply);
+            } else if let Some(FoundItem { item, digest, reply }) =
+                shared.start_on_self(spec.service, request, reply)
+            {
+                // Encoding would copy the item, and lose its digest. The responder only traces and counts the call.
+                reply.send(Ok(item.clone()));
+                read.answers.pop();
+                read.own = Some((item, digest));
+            }
         }
         Some(read)
     }
@@ -73,11 +80,18 @@ impl FastRead {
     pub(super) async fn agreement(&self, shared: &Shared, spec: &ReadSpec) -> Option<RawFound> {
         let delay =
             self.owners.iter().map(|(node, _)| shared.read_score(*node, spec.service).hedge_delay()).min()?;
-        let responses = self.answers.until(|answers| inspect(answers, self.owners.len()));
+        let own_item = self.own.as_ref().map(|(item, _)| item);
+        let responses = self.answers.until(|answers| inspect(own_item, answers, self.owners.len()));
         let responses =
             shared.env.timeout_at(spec.deadline.min(self.sent_at + delay.min(PROBE_EVERY)), responses).await;
         let Ok(Responses::Regular { item, of_others }) = responses else { return None };
-        let digest = (shared.master.services[spec.service].digest)(&spec.at.key, &item).ok()?;
+
+        // Another replica may have an item that decodes.
+        let service = &shared.master.services[spec.service];
+        let digest = match self.own {
+            Some((_, digest)) => (service.check)(&item).map(|()| digest).ok()?,
+            None => (service.digest)(&spec.at.key, &item).ok()?,
+        };
         if of_others.is_some_and(|theirs| theirs != digest) || self.has_hint_holders(shared) {
             return None;
         }
@@ -94,6 +108,9 @@ impl FastRead {
 
     /// Passes the requests and responses to a new `reading` of the same topology and peer statuses.
     pub(super) fn hand_over(self, reading: &mut Reading) {
+        if let Some((item, _)) = &self.own {
+            self.answers.push(Incoming::Answer(0, Ok(fetch::item_answer(item))));
+        }
         reading.answers = self.answers;
         for (index, (node, slots)) in self.owners.into_iter().enumerate() {
             let ask = reading.tally.choose_one(|ask| ask.node != node);
@@ -122,7 +139,7 @@ enum Responses {
 }
 
 /// Classifies the responses to `asked` requests. Returns `None` while that depends on those still missing.
-fn inspect(answers: &[Incoming], asked: usize) -> Option<Responses> {
+fn inspect(own_item: Option<&Bytes>, answers: &[Incoming], asked: usize) -> Option<Responses> {
     let (mut item, mut of_others) = (None, None);
     for answer in answers {
         let Incoming::Answer(index, Ok(body)) = answer else { return Some(Responses::Irregular) };
@@ -137,8 +154,11 @@ fn inspect(answers: &[Incoming], asked: usize) -> Option<Responses> {
             _ => return Some(Responses::Irregular),
         }
     }
-    item.filter(|_| answers.len() == asked)
-        .map(|body| Responses::Regular { item: body.slice(1..), of_others })
+    if answers.len() + usize::from(own_item.is_some()) < asked {
+        return None;
+    }
+    let item = own_item.cloned().or_else(|| item.map(|body| body.slice(1..)))?;
+    Some(Responses::Regular { item, of_others })
 }
 
 #[cfg(test)]
@@ -157,10 +177,18 @@ mod tests {
     #[test]
     fn equal_responses_count_only_once_all_have_arrived() {
         let mut answers = Vec::from([digest(2, 7), response(0, fetch::ITEM, b"item")]);
-        assert_eq!(inspect(&answers, 3), None);
+        assert_eq!(inspect(None, &answers, 3), None);
         answers.push(digest(1, 7));
         let regular = Responses::Regular { item: "item".into(), of_others: Some(Digest(7)) };
-        assert_eq!(inspect(&answers, 3), Some(regular));
+        assert_eq!(inspect(None, &answers, 3), Some(regular));
+    }
+
+    #[test]
+    fn the_own_item_counts_as_one_response() {
+        let item = Bytes::from("item");
+        assert_eq!(inspect(Some(&item), &[], 2), None);
+        let regular = Responses::Regular { item: item.clone(), of_others: Some(Digest(7)) };
+        assert_eq!(inspect(Some(&item), &[digest(1, 7)], 2), Some(regular));
     }
 
     #[test]
@@ -176,7 +204,7 @@ mod tests {
             Incoming::Answer(1, Ok(Bytes::new())),
             Incoming::Answer(1, Err(Failure::new(FailureCode::Stale))),
         ] {
-            assert_eq!(inspect(&[digest(2, 7), other], 3), Some(Responses::Irregular));
+            assert_eq!(inspect(None, &[digest(2, 7), other], 3), Some(Responses::Irregular));
         }
     }
 }
