@@ -373,11 +373,12 @@ impl Env {
     /// [`Elapsed`] if the deadline passes first. The future is then dropped.
     pub async fn timeout_at<F: Future>(&self, at: Instant, future: F) -> Result<F::Output, Elapsed> {
         let mut future = std::pin::pin!(future);
-        let mut timer = self.0.backend.sleep_until(at);
+        let mut timer = None;
         std::future::poll_fn(move |cx| {
             if let Poll::Ready(value) = future.as_mut().poll(cx) {
                 return Poll::Ready(Ok(value));
             }
+            let timer = timer.get_or_insert_with(|| self.0.backend.sleep_until(at));
             timer.as_mut().poll(cx).map(|()| Err(Elapsed))
         })
         .await

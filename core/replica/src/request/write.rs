@@ -479,7 +479,8 @@ impl QuorumWrite {
                 Some(answer) => Ok(answer),
                 None => {
                     let wake = self.next_hedge(true).unwrap_or_else(|| env.now() + LOOK_EVERY);
-                    env.timeout_at(wake.min(self.spec.deadline), self.answers.next()).await
+                    let next = self.answers.next_of(self.acks_worth_waking());
+                    env.timeout_at(wake.min(self.spec.deadline), next).await
                 }
             };
             match answer {
@@ -494,6 +495,19 @@ impl QuorumWrite {
                 }
             }
         }
+    }
+
+    /// Returns how many acknowledgements may wait for each other, because fewer can't meet the quorum. A timer sees those
+    /// that have arrived before it acts. Samples and hedges need the time of each response.
+    fn acks_worth_waking(&self) -> usize {
+        let is_ordinary = |sent: &Sent| {
+            let ask = self.tally.ask(sent.ask);
+            !sent.hedged && sent.postponed_until.is_none() && (ask.owned | ask.stand_in).is_power_of_two()
+        };
+        if self.trace.is_some() || !self.sent.iter().all(is_ordinary) {
+            return 1;
+        }
+        self.spec.quorum.need.saturating_sub(self.tally.achieved().slots).into()
     }
 
     /// Returns whether a fallback may still replace a disconnected replica. Fallbacks can't satisfy PW or
