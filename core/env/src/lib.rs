@@ -25,6 +25,7 @@ mod tcp;
 pub mod waits;
 mod wake_order;
 mod worker;
+mod yield_backoff;
 
 pub use backoff::Backoff;
 #[doc(hidden)]
@@ -59,6 +60,8 @@ pub use wake_order::{WakeQueue, WakeQueueGuard, wake_in_order};
 #[doc(hidden)]
 pub use worker::panic_text;
 pub use worker::{Worker, WorkerFailure, WorkerHealth, WorkerKind, WorkerPanicError, WorkerStatus};
+#[doc(hidden)]
+pub use yield_backoff::YieldBackoff;
 
 use callback::CallbackRegistry;
 use cluster_clock::ClusterClock;

@@ -5,7 +5,7 @@
 //! one buffer and splits frames from it without copying.
 
 use super::peers::Traffic;
-use crate::env::Env;
+use crate::env::{Env, YieldBackoff};
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use quinn::{RecvStream, SendStream, WriteError};
@@ -35,11 +35,13 @@ pub(super) struct Lane<T> {
 struct Queue<T> {
     items: Vec<T>,
     open: bool,
+    backoff: YieldBackoff,
 }
 
 impl<T> Lane<T> {
     pub(super) fn new() -> Self {
-        Self { queue: Mutex::new(Queue { items: Vec::new(), open: true }), bell: Notify::new() }
+        let queue = Queue { items: Vec::new(), open: true, backoff: YieldBackoff::default() };
+        Self { queue: Mutex::new(queue), bell: Notify::new() }
     }
 
     /// Queues an item; dropped if the lane is closed.
@@ -85,16 +87,29 @@ impl<T> Lane<T> {
                 }
             }
             self.bell.notified().await;
-            // Let other tasks run first, so that their messages join this batch.
-            let mut before = 0;
-            for _ in 0..YIELDS_MAX {
-                tokio::task::yield_now().await;
-                let queued = self.queue.lock().items.len();
-                if mem::replace(&mut before, queued) == queued {
-                    break;
-                }
+            self.gather().await;
+        }
+    }
+
+    /// Lets other tasks run first, so that their messages join the batch.
+    async fn gather(&self) {
+        let should_yield = {
+            let Queue { items, backoff, .. } = &mut *self.queue.lock();
+            !items.is_empty() && backoff.should_yield(items.len())
+        };
+        if !should_yield {
+            return;
+        }
+
+        let mut before = 0;
+        for _ in 0..YIELDS_MAX {
+            tokio::task::yield_now().await;
+            let queued = self.queue.lock().items.len();
+            if mem::replace(&mut before, queued) == queued {
+                break;
             }
         }
+        self.queue.lock().backoff.yielded(before);
     }
 }
 

@@ -3,7 +3,8 @@
 //! A task saves two context switches per job, and finds the request's data in the CPU's cache. It also delays every
 //! other task of its worker, so only services with [short handlers](crate::vnode::Vnode::SHORT_HANDLERS) get one.
 
-use crate::env::{Courtesy, Env, TaskHandle};
+use super::BATCH_JOBS_MAX;
+use crate::env::{Courtesy, Env, TaskHandle, YieldBackoff};
 use futures_util::FutureExt as _;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
@@ -15,6 +16,13 @@ const SHORT_JOB_BYTES_MAX: usize = 128 << 10;
 pub(crate) enum LaneHost {
     Thread,
     Task,
+}
+
+/// The state that decides when a lane yields.
+#[derive(Default)]
+pub(crate) struct YieldPolicy {
+    of_thread: Courtesy,
+    of_task: YieldBackoff,
 }
 
 impl LaneHost {
@@ -31,20 +39,25 @@ impl LaneHost {
         }
     }
 
-    /// Lets producers add jobs to the next batch. `queued` returns the number of jobs in the mailbox.
+    /// Lets producers add jobs to a batch of `taken` jobs. `queued` returns the number of jobs in the mailbox.
     ///
-    /// A task yields even if its batch `is_full`, or a backlog would starve the other tasks of its worker.
+    /// A task yields even if its batch is full, or a backlog would starve the other tasks of its worker.
     pub(crate) async fn give_way(
         self,
         env: &Env,
-        courtesy: &mut Courtesy,
-        is_full: bool,
+        policy: &mut YieldPolicy,
+        taken: usize,
         queued: impl Fn() -> usize,
     ) {
         match self {
-            Self::Thread if is_full => {}
-            Self::Thread => courtesy.give_way(env, queued),
-            Self::Task => tokio::task::yield_now().await,
+            Self::Thread if taken == BATCH_JOBS_MAX => {}
+            Self::Thread => policy.of_thread.give_way(env, queued),
+            Self::Task => {
+                if policy.of_task.should_yield(taken) {
+                    tokio::task::yield_now().await;
+                    policy.of_task.yielded(taken + queued());
+                }
+            }
         }
     }
 

@@ -32,7 +32,7 @@ use super::{
     work::{Handled, Incoming, copies, marks::KeyMarks},
 };
 use crate::{
-    env::{BoxFuture, Courtesy},
+    env::BoxFuture,
     reply::{Failure, FailureCode, Outcome},
     store::{StoreError, row::Body},
     topology::Topology,
@@ -42,7 +42,7 @@ use bytes::Bytes;
 use context::{LaneContext, NodePhase};
 use dedup::DedupCache;
 use futures_util::StreamExt;
-use host::LaneHost;
+use host::{LaneHost, YieldPolicy};
 use job::{Job, Op};
 use key_rows::{KeyRows, Reply, Target, When};
 use mailbox::Posted;
@@ -72,7 +72,7 @@ pub(crate) struct Lane {
     pub(super) journals: Journals,
     tidy: BoxFuture,
     host: LaneHost,
-    courtesy: Courtesy,
+    yield_policy: YieldPolicy,
     /// The topology when the current jobs were dequeued, or their rows were loaded.
     pub(super) topology: Option<Arc<Topology>>,
 }
@@ -110,7 +110,7 @@ impl Lane {
             journals: Journals::default(),
             tidy,
             host,
-            courtesy: Courtesy::default(),
+            yield_policy: YieldPolicy::default(),
             topology: None,
         }
     }
@@ -209,8 +209,8 @@ impl Lane {
 
     /// Yields once so that producers can add jobs to this batch, which saves later wakeups.
     async fn gather(&mut self, batch: &mut Vec<Posted>) {
-        let (is_full, jobs) = (batch.len() == BATCH_JOBS_MAX, &self.jobs);
-        self.host.give_way(&self.context.env, &mut self.courtesy, is_full, || jobs.len()).await;
+        let jobs = &self.jobs;
+        self.host.give_way(&self.context.env, &mut self.yield_policy, batch.len(), || jobs.len()).await;
         while batch.len() < BATCH_JOBS_MAX
             && let Ok(job) = self.jobs.try_recv()
         {
