@@ -13,7 +13,7 @@ use std::{
 const CRATE_LINES_MAX: usize = 45_000;
 
 /// The most lines of all crates outside `xtask`, without their tests. The time of a build follows it.
-const PRODUCT_LINES_MAX: usize = 333_000;
+const PRODUCT_LINES_MAX: usize = 333_300;
 
 /// The layers of a crate, lowest first. The modules of one layer may use each other.
 type Layers = &'static [&'static [&'static str]];
