@@ -395,6 +395,16 @@ impl Machines {
         }
         peer.hints = facts.hints.iter().copied().collect();
         peer.hear(now);
+
+        // A node that refuses writes stays up, so only gossip tells it of their hints. It must ask while their holder lives.
+        let missed_writes = &shared.handoff.missed_writes;
+        if !shared.lifecycle.store.borrow().accepts_writes()
+            && peer.hinted_nodes().any(|owner| owner == shared.me)
+            && !missed_writes.hint_holders().contains(&node)
+        {
+            missed_writes.doubt(now);
+        }
+
         if peer.run != (facts.boot, facts.nonce) {
             // The peer restarted too quickly to be marked down, but may still have missed writes.
             if peer.run != (0, 0) {

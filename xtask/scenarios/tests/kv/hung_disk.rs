@@ -11,7 +11,7 @@ const HANG: Duration = Duration::from_secs(40);
 
 #[test]
 fn the_other_owners_do_not_call_the_key_absent_while_that_node_is_down() {
-    for seed in 1..=2 {
+    for seed in 1..=4 {
         with_nodes(seed, 3, async |nodes| {
             let control = nodes.control();
             let writer = nodes.client(0).await;
