@@ -32,7 +32,10 @@ fn request_ids_and_a_large_state_add_little_to_a_call() {
         cost(bank, tick).await;
         let plain = cost(bank, tick).await;
 
-        join_all((0..1_000).map(|id| tick(0).request_id(format!("earlier {id}")).into_future())).await;
+        join_all((0..1_000 - CALLS).map(|id| tick(0).request_id(format!("earlier {id}")).into_future()))
+            .await;
+        // A store that has prepared an empty segment during the burst fills it once its writes are small again.
+        cost(bank, |id| tick(id).request_id(format!("later {id}"))).await;
         let with_id = cost(bank, |id| tick(id).request_id(id.to_string())).await;
 
         bank.run("ada", &[PadWithNoise(200_000)]).await;
