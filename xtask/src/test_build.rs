@@ -19,7 +19,7 @@ const WRAPPER: &str = "RUSTC_WRAPPER";
 const FEATURE: &str = "--features=rondel/test-build";
 
 /// Packages outside the test build. CI lints them, and the soak runs their tests.
-pub(crate) const BENCH_PACKAGES: [&str; 2] = ["xtask-bench", "xtask-load"];
+pub(crate) const BENCH_PACKAGES: [&str; 3] = ["xtask-bare", "xtask-bench", "xtask-load"];
 
 /// How much of the test build a command needs.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -1,8 +1,9 @@
-//! `cargo xtask bench peers`: the cost of gets and puts on three nodes of Rondel, Redis and etcd.
+//! `cargo xtask bench peers`: the cost of gets and puts on three nodes of Rondel, Redis, etcd and a bare server.
 //!
 //! Each round runs the same loads on all stores in turn, so that a drift in the machine's speed affects all alike. A
 //! run of all loads rewrites the table in `docs/operating/benchmarks.md`, and the plot that it links.
 
+mod bare;
 mod plot;
 pub(super) mod report;
 mod rows;
@@ -11,7 +12,7 @@ mod table;
 
 use super::{
     DOCUMENT, WARMUP, build,
-    client::{CONNECTIONS, DataKind, Load},
+    client::{CONNECTIONS, DataKind, Load, Run},
     cluster::{Plan, with_cluster},
     found, machine,
     measure::{Figures, measure, observe},
@@ -72,6 +73,7 @@ pub(crate) struct Options {
 enum Store {
     Rondel { name: String, program: PathBuf },
     Peer(Peer),
+    Bare { program: PathBuf },
 }
 
 impl Store {
@@ -83,9 +85,14 @@ impl Store {
                 ("read from the primary", "synced on the primary")
             }
             Self::Peer(Peer { protocol: Protocol::Etcd, .. }) => ("linearizable", "synced on a majority"),
+            Self::Bare { .. } => ("asks one peer", "sent to two peers, and not stored"),
         };
         let parts = [(row.read_share > 0.0).then_some(of_get), (row.read_share < 1.0).then_some(of_put)];
         parts.into_iter().flatten().collect::<Vec<_>>().join(" / ")
+    }
+
+    fn is_bare(&self) -> bool {
+        matches!(self, Self::Bare { .. })
     }
 
     fn is_etcd(&self) -> bool {
@@ -98,6 +105,7 @@ impl fmt::Display for Store {
         match self {
             Self::Rondel { name, .. } => out.write_str(name),
             Self::Peer(peer) => peer.fmt(out),
+            Self::Bare { .. } => out.write_str("bare server"),
         }
     }
 }
@@ -114,6 +122,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         before.map(|(before, program)| Store::Rondel { name: format!("`{}`", name(before)), program }),
     );
     stores.extend(peers.into_iter().map(Store::Peer));
+    stores.push(Store::Bare { program: bare::build()? });
 
     let parent = root()?.join("target/bench");
     fs::create_dir_all(&parent).with_context(|| format!("cannot make {}", parent.display()))?;
@@ -216,6 +225,16 @@ impl Bench<'_> {
                     self.rows(run, ask).await
                 };
                 with_servers(*protocol, self.parent, ends, work).await
+            }
+            Store::Bare { program } => {
+                let work = async |Servers { pids, hosts }| {
+                    let ask = async |load, _| {
+                        let client = Run::start(self.client, &hosts, load)?;
+                        observe(&pids, client.pid, client.report()).await
+                    };
+                    self.rows(run, ask).await
+                };
+                bare::with_servers(program, self.parent, ends, work).await
             }
         }
     }

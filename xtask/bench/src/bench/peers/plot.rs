@@ -18,7 +18,7 @@ const PANEL_WIDTH: f64 = 350.0;
 const PANEL_TOP: f64 = 80.0;
 const PANEL_BOTTOM: f64 = 350.0;
 /// The colours of the stores, from the palette of Okabe and Ito, which colour-blind readers can tell apart.
-const COLOURS: [&str; 4] = ["#0072b2", "#d55e00", "#009e73", "#cc79a7"];
+const COLOURS: [&str; 5] = ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00"];
 
 /// The sweep over connection counts.
 pub(super) struct Plot {

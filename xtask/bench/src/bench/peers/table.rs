@@ -17,8 +17,8 @@ pub(super) struct Table<'a> {
 }
 
 const HEADINGS: &str = "
-| load | store | guarantee | ops/s | nodes' CPU, µs/op | of etcd's | client's CPU, µs/op | p50, ms | p99, ms |
-|---|---|---|---:|---:|---:|---:|---:|---:|
+| load | store | guarantee | ops/s | nodes' CPU, µs/op | of etcd's | of the bare server's | client's CPU, µs/op | p50, ms | p99, ms |
+|---|---|---|---:|---:|---:|---:|---:|---:|---:|
 ";
 
 impl fmt::Display for Table<'_> {
@@ -33,11 +33,12 @@ impl fmt::Display for Table<'_> {
         }
         write!(out, "\nYCSB loads have Zipfian keys (0.99), the others uniform ones. ")?;
         write!(out, "A mix shows the latency of gets / puts.\n{HEADINGS}")?;
-        let etcd = stores.iter().position(Store::is_etcd);
+        let baselines = [Store::is_etcd, Store::is_bare].map(|is_it| stores.iter().position(is_it));
         for ((row, store), runs) in measured {
-            let of_etcd = etcd.and_then(|etcd| measured.get(&(*row, etcd)));
+            let runs_of = |baseline: Option<usize>| measured.get(&(*row, baseline?)).map(Vec::as_slice);
+            let baselines = baselines.map(|baseline| runs_of(baseline).unwrap_or_default());
             let (row, store) = (&ROWS[*row], &stores[*store]);
-            let cells = cells(runs, of_etcd.map_or(&[], Vec::as_slice)).join(" | ");
+            let cells = cells(runs, baselines).join(" | ");
             writeln!(out, "| {} | {store} | {} | {cells} |", row.name, store.guarantee(row))?;
         }
         for ((row, store), figures) in measured {
@@ -53,8 +54,8 @@ impl fmt::Display for Table<'_> {
     }
 }
 
-/// Formats the figures of one load on one store. `of_etcd` are etcd's runs of the same load.
-fn cells(runs: &[Figures], of_etcd: &[Figures]) -> [String; 6] {
+/// Formats the figures of one load on one store. The other runs are those of the same load on the baselines.
+fn cells(runs: &[Figures], [of_etcd, of_bare]: [&[Figures]; 2]) -> [String; 7] {
     let show = |spread: Option<Spread>| spread.map_or_else(|| "–".to_owned(), |spread| spread.to_string());
     let of = |figure: fn(&Figures) -> f64| show(Spread::of(runs.iter().map(figure)));
     let kinds = runs.iter().map(|run| run.latency_ms.len()).max().unwrap_or_default();
@@ -63,12 +64,16 @@ fn cells(runs: &[Figures], of_etcd: &[Figures]) -> [String; 6] {
             |kind: usize| Spread::of(runs.iter().filter_map(|run| run.latency_ms.get(kind).map(figure)));
         (0..kinds).map(of_kind).map(show).collect::<Vec<_>>().join(" / ")
     };
-    // Each run is compared with etcd's of the same round, which cancels a drift in the machine's speed.
-    let ratios = runs.iter().zip(of_etcd).map(|(run, etcd)| run.nodes_cpu_us / etcd.nodes_cpu_us);
+    // Each run is compared with that of the same round, which cancels a drift in the machine's speed.
+    let ratio_to = |baseline: &[Figures]| {
+        let ratios = runs.iter().zip(baseline).map(|(run, other)| run.nodes_cpu_us / other.nodes_cpu_us);
+        Spread::of(ratios).map_or_else(|| "–".to_owned(), |ratio| three_digits(ratio.median))
+    };
     [
         of(|run| run.ops_per_s),
         of(|run| run.nodes_cpu_us),
-        Spread::of(ratios).map_or_else(|| "–".to_owned(), |ratio| three_digits(ratio.median)),
+        ratio_to(of_etcd),
+        ratio_to(of_bare),
         of(|run| run.client_cpu_us),
         latency(|latency| latency.p50),
         latency(|latency| latency.p99),
@@ -85,9 +90,11 @@ mod tests {
         let run =
             |nodes_cpu_us| Figures { nodes_cpu_us, latency_ms: latency_ms.clone(), ..Figures::default() };
         let runs = [10.0, 20.0, 90.0].map(run);
-        let [_, _, ratio, _, p50, _] = cells(&runs, &[40.0, 200.0, 100.0].map(run));
+        let [_, _, ratio, to_bare, _, p50, _] =
+            cells(&runs, [&[40.0, 200.0, 100.0].map(run), &[5.0, 8.0, 9.0].map(run)]);
+        assert_eq!(to_bare, "2.50");
         assert_eq!([ratio, p50], ["0.25", "1.00 (1.00–1.00) / 5.00 (5.00–5.00)"]);
-        assert_eq!(cells(&runs, &[])[2], "–");
+        assert_eq!(cells(&runs, [&[], &[]])[2], "–");
     }
 
     #[test]
