@@ -1,4 +1,4 @@
-//! Lock-free readings of cluster time (docs/internals/cluster-time.md).
+//! Lock-free readings of cluster time (docs/internals/membership.md).
 //!
 //! A node publishes that time as offsets from the boot clock, which is monotonic and counts suspension. A jump of the
 //! wall clock therefore never shows in a reading.

@@ -1,9 +1,12 @@
-//! Expiry accounting: counts the expired items that this node still stores, so that totals can leave them out
-//! (docs/internals/cluster-time.md).
+//! Expiry accounting: counts the expired items that this node still stores, so that totals can leave them out.
 //!
 //! An expired item stays unchanged in the store until garbage collection removes it, so the store's own totals include it.
 //! The count finds such items through the index entries of garbage collection. It writes nothing, so a clock that runs
 //! ahead can lower a total for a while but cannot lose data.
+//!
+//! The row stays unchanged so that clock skew does not make replicas differ: each reader compares the stored expiry
+//! time with its own cluster time. Without this count, a bucket of expired sessions would list no key and still fill
+//! its quota.
 
 use crate::{
     dispatch::{ExpiredTotals, Shared},

@@ -4,7 +4,7 @@
 //! store-wide metadata, so the store survives the loss of any one file. A corrupt file is replaced by a copy of its
 //! readable rows ([`salvaging`]), and a missing or unreadable one by an empty file whose whole range is marked lost
 //! ([`gaps`](super::gaps)). At least one intact file must remain: a store that has lost everything can't act as an
-//! owner (docs/internals/ownership-handoff.md).
+//! owner (docs/internals/membership.md).
 
 use super::{
     OpenError, StoreConfig, StoreError, TableId, UntrackedError,

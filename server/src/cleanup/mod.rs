@@ -1,4 +1,4 @@
-//! The cleanup of the cluster state: removes what deleted definitions have left (docs/internals/cluster-state.md).
+//! The cleanup of the cluster state: removes what deleted definitions have left.
 //!
 //! One node does the work. Every removal is a compare-and-swap, so a second one does no harm.
 //!

@@ -1,4 +1,4 @@
-//! Nodes that find their cluster, get their share and become ready by themselves (docs/internals/discovery.md).
+//! Nodes that find their cluster, get their share and become ready by themselves (docs/internals/membership.md).
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

@@ -1,4 +1,4 @@
-//! The health of replicas, safe stops and automatic replacement (docs/internals/health.md).
+//! The health of replicas, safe stops and automatic replacement.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

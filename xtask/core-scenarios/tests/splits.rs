@@ -1,4 +1,4 @@
-//! Ring splits: requests and background work that began on the smaller ring stay correct (docs/internals/ownership-handoff.md).
+//! Ring splits: requests and background work that began on the smaller ring stay correct.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

@@ -1,4 +1,4 @@
-//! The collection of a marker from two replicas of a vnode (docs/internals/stateful-vnodes.md).
+//! The collection of a marker from two replicas of a vnode (`core/replica/src/anti_entropy/markers.rs`).
 //!
 //! The key is a balance, whose marker has as many withdrawals as deposits. The first replica has withdrawn the first deposit, and may
 //! deposit again. A fallback has that first deposit as a hint, and an operator may put back the second replica's old directory.

@@ -1,4 +1,5 @@
-//! One slot with two keys moves from a source to a target, while commands run (docs/internals/stateful-vnodes.md).
+//! One slot with two keys moves from a source to a target, while commands run
+//! (`core/replica/src/vnode/stateful/moves.rs`).
 //!
 //! Each node learns of versions late, and may skip some. A copy outlives changes of the version, and a page may be sent again.
 //! The state is durable, so a restart ends only the copy.

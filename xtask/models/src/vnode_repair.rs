@@ -1,4 +1,5 @@
-//! Anti-entropy between two replicas of a vnode, for one key that is written and then expires (docs/internals/stateful-vnodes.md).
+//! Anti-entropy between two replicas of a vnode, for one key that is written and then expires
+//! (`core/replica/src/anti_entropy/vnodes.rs`).
 //!
 //! No write reaches the other replica by itself. The replicas tick in turn, and a pull may pause between its steps.
 

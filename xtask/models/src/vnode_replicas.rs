@@ -1,4 +1,5 @@
-//! Two writes of one key reach three replicas of a vnode, through hints, a refill and a split (docs/internals/stateful-vnodes.md).
+//! Two writes of one key reach three replicas of a vnode, through hints, a refill and a split
+//! (`core/replica/src/request/stateful/`).
 //!
 //! A value is a set of writes, and a merge is their union. One replica may lose its state. Any owner may seem to be down.
 

@@ -1,4 +1,7 @@
-//! The deletion of bucket types, and the markers that resets of buckets leave (docs/internals/cluster-state.md).
+//! The deletion of bucket types, and the markers that resets of buckets leave.
+//!
+//! A type is closed first, and removed if it is still empty after all members have been up for longer than a request's
+//! deadline. A member that is cut off could otherwise acknowledge a write to a type that is gone.
 
 use super::{Buckets, CommittedProps, Name, lossy, type_name, type_of_set};
 use crate::{

@@ -1,9 +1,24 @@
-//! Cluster time: a node stamps by the later of two clocks, and destroys by the earlier (docs/internals/cluster-time.md).
+//! Cluster time: a node stamps by the later of two clocks, and destroys by the earlier (docs/internals/membership.md).
 //!
 //! *Agreed time* follows the majority of the voters' wall clocks at once. *Steady time* follows it only after a whole
-//! confirmation period, so it does not pass the true time unless most clocks are ahead for that long.
-//! Steady time lags after an outage, so a *floor* keeps stamps from falling back to it when clocks are reset.
+//! confirmation period, so it does not pass the true time unless most clocks are ahead for that long. The later of the
+//! two is *cluster time*, and the earlier is *passed time*. With a single clock, a slow one would give a new value an
+//! expiry in the past, and a fast one would apply a lifecycle rule to fresh objects.
 //!
+//! The rules are:
+//! * Agreed time needs replies from a majority of all voters. With the median of any replies, an isolated node would
+//!   believe its own wrong clock.
+//! * A node's own clock wins no dispute. If the replies disagree after a restart, it adopts the earliest plausible one.
+//!   A voter that restarts two hours ahead while another is down would otherwise hide live values.
+//! * Steady time follows only what has lasted. If a site's time server is a year ahead for a few minutes, the values
+//!   that expire within that year survive.
+//! * A node catches up with the majority's steady time. A new store copies it, and destroys nothing until then, since
+//!   its disk may have been replaced while most clocks were ahead.
+//! * Cluster time has a *floor*: the time of the last majority that had not jumped back. Steady time lags after an
+//!   outage, so a node that boots with a dead clock battery would otherwise acknowledge sessions that have already
+//!   expired. Passed time ignores the floor.
+//! Two removals go by cluster time, because clients already see their data as deleted: a write replaces the siblings
+//! that read as expired, and S3 collects the chunks of replaced objects.
 //! This is a pure state machine. Every time in it is an offset in milliseconds from the node's boot clock, so it changes
 //! only with a poll. `node::peers::time_polls` supplies the samples, and publishes the result.
 

@@ -1,7 +1,10 @@
 //! The Paxos acceptor: what a voter has promised and accepted for the next entry of the consensus log.
 //!
 //! After a promise, no lower ballot is accepted. Promises and accepted entries survive a crash, because the [`Record`]
-//! is durable before the reply is sent. Both apply only to the next entry, and are cleared when it is learnt.
+//! is durable before the reply is sent. Both apply only to the next entry, and are cleared when it is learnt. A voter
+//! that forgot an accepted entry could accept another for the same epoch, and two halves of the cluster would follow
+//! different states. For the same reason a voter is a node together with its store: a node that returns with a wiped
+//! disk has no vote.
 
 use super::{
     entry::Entry,

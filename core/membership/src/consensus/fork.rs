@@ -1,8 +1,12 @@
-//! Forks of the consensus log: two states of one cluster, neither of which descends from the other
-//! (docs/internals/cluster-state.md).
+//! Forks of the consensus log: two states of one cluster, neither of which descends from the other.
 //!
 //! A voter that was restored from an older disk can cause one, and so can an unsafe recovery. This module compares the
 //! branches, and builds the state that ends a fork.
+//!
+//! That state continues the kept branch in a new lineage. If a dropped branch has other members or another placement,
+//! every partition version is raised above its value on either branch. That branch's members then rebuild their stores,
+//! and nodes that had joined only there hand off their data. A branch that has changed a schema version can't be
+//! dropped.
 
 use super::{
     recovery::Recovery,

@@ -1,4 +1,4 @@
-//! Consensus (Paxos): the replicated log of changes to a cluster's topology and catalog (docs/internals/cluster-state.md).
+//! Consensus (Paxos): the replicated log of changes to a cluster's topology and catalog (docs/internals/membership.md).
 //!
 //! The protocol is chained single-decree Paxos. Each [`Entry`] turns one [`DecidedState`] into the next, and is
 //! committed by a majority of the voters that the previous state names. Two sides of a network partition therefore

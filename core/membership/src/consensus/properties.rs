@@ -2,6 +2,10 @@
 //!
 //! A set is replaced by [`Delta::PutProperties`](super::Delta), which every release knows. The proposer checks the
 //! precondition against the state that the entry follows, so the entry need not contain it.
+//!
+//! Riak gossips bucket properties. Here they need a majority, so that nodes never disagree for long on a replication
+//! factor or a CRDT type. A change's author enforces the size limit, and the voters allow a reserve beyond it: a full
+//! state must still take revocations and the garbage collection horizon.
 
 use super::{
     change::refuse,

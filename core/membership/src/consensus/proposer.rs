@@ -3,6 +3,10 @@
 //! An attempt counts promises, then acceptances, then the stores that have persisted the committed entry. It proposes
 //! the entry with the highest ballot that its promises report, and its own only if they report none. An attempt has one
 //! ballot and one base state; if either changes, a new attempt begins.
+//!
+//! A change succeeds only once a majority of the *new* state's voters has its entry on disk. Suppose that an entry
+//! replaces the only voter A by B. If A committed it alone, reported success and was wiped, no node would know the
+//! entry.
 
 use super::{
     acceptor::{Accepted, Ballot},

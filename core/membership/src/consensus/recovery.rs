@@ -1,7 +1,9 @@
-//! Disaster recovery: starts a new lineage after a majority of the voters is permanently lost (docs/internals/cluster-state.md).
+//! Disaster recovery: starts a new lineage after a majority of the voters is permanently lost.
 //!
 //! The lost voters' last commits are unknown, so their log can't be continued. The survivors' state starts a new one. A
-//! node of the old lineage adopts it if it has committed nothing that the survivors lack.
+//! node of the old lineage adopts it if it has committed nothing that the survivors lack. Shutting it out could lose
+//! the last replica of a write, if it was merely frozen during the recovery. A node that has committed more records a
+//! fork and goes out of service, or it would acknowledge writes that the cluster never gets.
 
 use super::state::{Ancestor, ChangeId, DecidedState, RECENT_CHANGES_MAX, Root, VOTERS_MAX};
 use rondel_proto::{

@@ -1,6 +1,10 @@
 //! The records of members that were removed with their data, until that data is home or given up.
 //!
 //! They are property sets, which every release carries. So they also exist where no format allows a former member.
+//!
+//! A record names the partitions in which the member may have had the only replica of keys. There, a read with an
+//! `n_val` of 1 fails instead of finding nothing. The members also recognize a recorded node that returns too late, by
+//! its certificate.
 
 use super::{
     change::Change,

@@ -6,6 +6,9 @@
 //!
 //! The driver owns all timers. It calls [`Replica::retry`] after a random backoff following [`Report::Outbid`], and
 //! whenever an attempt times out. Retrying is always safe.
+//!
+//! A proposer that gives up drops its change. If it kept trying, an operator who was told that a change had failed
+//! would see it take effect once the voters returned.
 
 use super::{
     acceptor::{Acceptor, Ballot, Record},

@@ -1,8 +1,14 @@
-//! Changes of the ring as a whole: splits, and the bound on fallbacks (docs/internals/ownership-handoff.md, hinted-handoff.md).
+//! Changes of the ring as a whole: splits, and the bound on fallbacks (docs/internals/membership.md).
 //!
 //! An operator stages them like membership changes, and they take effect when a plan is committed. A split replaces
 //! each partition by children with the same owners in the same slots, so it moves no data. The moves of the same plan
 //! refer to the children.
+//!
+//! No position changes its replicas, so quorums still intersect, and only state that is keyed by partition needs rules.
+//! Every child gets a version that no partition has had. Otherwise a delayed step for partition 5 of 64 could match
+//! partition 5 of 1,024, an unrelated range, and switch its slot to a node that has fetched nothing. Scans resume by
+//! position, a key keeps its lane, and a hint counts for every partition that overlaps its own.
+//! `xtask/core-scenarios/tests/splits.rs` has the counterexamples.
 
 use super::{
     change::{FORMAT_OF_SCALE, refuse},

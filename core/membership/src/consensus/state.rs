@@ -18,7 +18,7 @@ use rondel_proto::{
 use std::fmt;
 
 /// The number of recent change ids that are kept for deduplication. An older change that is proposed again is not
-/// recognised (docs/internals/cluster-state.md).
+/// recognised, and could be applied twice.
 pub const RECENT_CHANGES_MAX: usize = 4096;
 /// The maximum number of voters.
 pub const VOTERS_MAX: usize = 5;

@@ -1,4 +1,4 @@
-//! Ownership handoff steps, as changes of the cluster state (docs/internals/ownership-handoff.md).
+//! Ownership handoff steps, as changes of the cluster state.
 //!
 //! ```text
 //! Stable ─Open→ Dual ─Switch→ Switch ─Settle→ Stable      Dual ─Abort→ Stable

@@ -1,6 +1,9 @@
 //! Voter selection: one voter for up to two members, three for up to four, and otherwise five, spread over zones.
 //!
 //! A voter keeps its vote unless it leaves, changes its store, or has been down for long and can be replaced.
+//!
+//! No entry results in two voters, since the loss of either would block consensus. So the second and third voters are
+//! added together, and a voter that leaves a set of three waits for its replacement.
 
 use super::{
     change::FORMAT_OF_CHANGES,

@@ -1,8 +1,8 @@
 //! Node certificates: a key and a self-signed certificate, derived from a seed.
 //!
-//! A node is trusted only because its certificate's fingerprint is in the committed membership (docs/internals/cluster-state.md).
-//! There is no CA key to steal, and the names and dates in a certificate are ignored. The key is Ed25519, whose
-//! signatures are deterministic, so a simulated handshake is the same in every run.
+//! A node is trusted only because its certificate's fingerprint is in the committed membership (docs/internals/membership.md).
+//! There is no CA key to steal, and the names and dates in a certificate are ignored. The key is Ed25519, whose signatures are
+//! deterministic, so a simulated handshake is the same in every run.
 
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, PKCS_ED25519};
 use rondel_proto::{id::NodeId, node_certificate};

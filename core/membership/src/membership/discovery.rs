@@ -1,7 +1,15 @@
 //! Peer discovery: decides whether a node without data founds a cluster, joins one, or waits. Pure.
 //!
-//! A node founds a cluster only after it has seen that all its peers were empty at one instant, and that all have chosen it.
-//! No rule depends on a clock, and silence proves nothing (docs/internals/discovery.md).
+//! The node *surveys* its peers repeatedly. No rule depends on a clock. It founds a cluster only if all of these hold:
+//!
+//! * Every peer answers that it is empty. Silence proves nothing, since the members of a cluster may still be starting.
+//! * Two surveys in a row find the same runs, so all peers were empty at one instant. Within one survey, B could answer
+//!   and then join C, which loses its disk and then answers.
+//! * The answers come from as many nodes as the list has hosts, since a stale DNS record can lead to the wrong peer.
+//! * Every peer has chosen this node. Two nodes with overlapping lists could each come first in their own.
+//!
+//! Surveys need no login, so they trust the network as far as a cluster without security does. Admission uses an
+//! ordinary join token.
 
 #[cfg(test)]
 mod model;

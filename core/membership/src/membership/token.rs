@@ -1,8 +1,7 @@
 //! Join tokens: the secret that an operator copies from a cluster to a new node.
 //!
-//! A token authenticates both sides (docs/internals/cluster-state.md). The lineage and the members' fingerprints prove the cluster
-//! to the joining node, and the secret proves to the cluster that the node is authorized. The cluster stores only the
-//! secret's hash.
+//! A token authenticates both sides. The lineage and the members' fingerprints prove the cluster to the joining node, and the
+//! secret proves to the cluster that the node is authorized. The cluster stores only the secret's hash.
 //!
 //! ```text
 //! rondel1-<base64url without padding of>

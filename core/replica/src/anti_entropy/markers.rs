@@ -1,6 +1,13 @@
-//! Collects the markers of removed keys from the replicas of a vnode (docs/internals/stateful-vnodes.md).
+//! Collects the markers of removed keys from the replicas of a vnode.
 //!
-//! The first owner of a partition looks at its markers three times, and keeps those that all owners hold unchanged.
+//! The first owner of a partition looks at its markers three times, and keeps those that all owners hold unchanged. The
+//! second look follows after the grace period of tombstones, and the third once nothing from before the second can be
+//! in flight. At both, every member confirms that it has no hint for the partition, which could bring back a removed
+//! key.
+//!
+//! A vnode that removes a marker renews its actor. Suppose that A removes a balance with five deposits and five
+//! withdrawals, and then counts one deposit under the same actor. The marker that B still has would cover that deposit.
+//! `xtask/models/src/vnode_markers.rs` checks these rules.
 
 use crate::{
     dispatch::Shared,

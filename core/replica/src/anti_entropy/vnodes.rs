@@ -1,4 +1,4 @@
-//! Anti-entropy for vnodes that own their state: each replica pulls what the others have (docs/internals/stateful-vnodes.md).
+//! Anti-entropy for vnodes that own their state: each replica pulls what the others have.
 //!
 //! Each service has a worker of its own, since hashing a large state for the first time must not delay the repair of rows.
 

@@ -1,4 +1,11 @@
-//! The condition of each member's store, and its effect on writes (docs/internals/health.md).
+//! The condition of each member's store, and its effect on writes.
+//!
+//! A node whose disk hangs refuses writes as one with a full disk does: another owner coordinates, and a fallback keeps
+//! the hint. It does so only while a peer can store writes, or a stall of shared storage would turn slow writes into
+//! failed ones.
+//!
+//! The node stays up for the failure detector, but a sloppy quorum of up to a majority counts it as down. Suppose that
+//! of three nodes, B hangs and C is down. Every write would wait for B, although killing B would let A acknowledge it.
 
 use super::{Reach, Shared};
 use crate::{

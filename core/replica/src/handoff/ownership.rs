@@ -1,9 +1,16 @@
-//! Ownership handoff: moves slots from their old owners to their new ones (docs/internals/ownership-handoff.md).
+//! Ownership handoff: moves slots from their old owners to their new ones (docs/internals/membership.md).
 //!
 //! There is no coordinator. Each node watches the cluster state, and proposes the next step of every slot for which it
 //! has the evidence. The new owner opens the move, fetches the rows that it lacks, and reports completion. The old
 //! owner then confirms that it has released the slot. Evidence holds for one `ver` of the partition: after any change
 //! there, the new owner compares again, which is cheap.
+//!
+//! Both sides drain their lanes before they compare rows, so no older write can appear afterwards. A move in Dual is
+//! aborted when either side has been down for a while, and is retried later.
+//!
+//! A slot whose store is gone is filled from every node that may have a write, including those that are being filled
+//! themselves. Suppose that A and G acknowledge a write while G is being filled, and A's disk is lost. If E were filled
+//! from C alone, a read of E and C would miss the write.
 
 use super::{
     registers, stateful,

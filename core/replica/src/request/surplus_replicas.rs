@@ -1,7 +1,7 @@
 //! Lowering a key's replication factor, and removing its surplus replicas (docs/internals/replica-moves.md).
 //!
 //! Every row records its N. All owners record the smaller N together. Those that no longer have a slot for the key then
-//! hand off and remove their row like any stray replica (docs/internals/ownership-handoff.md).
+//! hand off and remove their row like any stray replica (`handoff::hinted::strays`).
 
 use super::Plan;
 use crate::{

@@ -1,8 +1,13 @@
-//! Ownership fencing: an owner acts only at the current partition version, and only on its own slots
-//! (docs/internals/ownership-handoff.md).
+//! Ownership fencing: an owner acts only at the current partition version, and only on its own slots.
+//!
+//! Without the fence, a coordinator with an old preference list would count a node that readers no longer ask. A
+//! refused request has not run, so its coordinator fetches the newer state, keeps the responses that it has, and
+//! continues with the new list.
 //!
 //! A request is checked twice: on arrival, and on its lane just before it runs. A request that was queued during an
-//! ownership change is therefore refused like one that arrived after it.
+//! ownership change is therefore refused like one that arrived after it. Otherwise a write could wait in A's queue
+//! while the next owner E copies A's rows. A and B would acknowledge it, and after the switch a read of E and C would
+//! miss it.
 
 use crate::{
     reply::{Failure, FailureCode},

@@ -470,7 +470,7 @@ impl VnodeMaster {
         self.submit(Job::local((service, partition, at), op, deadline, reply));
     }
 
-    /// Removes a stray replica, under the condition of docs/internals/ownership-handoff.md.
+    /// Removes a stray replica, under the conditions that `handoff::hinted::strays` states.
     pub(crate) fn remove_stray(&self, removal: StrayRemoval) {
         let StrayRemoval { service, partition, at, digest, n, ver, replicas, deadline, reply } = removal;
         let hints = super::lane::job::hint_rows(&self.services[service], &at, replicas);

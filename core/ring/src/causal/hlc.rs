@@ -1,4 +1,7 @@
-//! Hybrid logical clocks: timestamps that follow the wall clock and respect causality (\[HLC\], docs/internals/cluster-time.md).
+//! Hybrid logical clocks: timestamps that follow the wall clock and respect causality \[HLC\].
+//!
+//! A write's timestamp is later than every timestamp that it replaces. Otherwise a value from a node with a fast clock
+//! would win against its replacement from a node with a slow one.
 //!
 //! The upper 48 bits are Unix milliseconds, and the lower 16 a counter that overflows into them. Unless a wrong time is
 //! corrected, a node's clock never goes back: it stays below a durable [`Horizon`], and restarts above the last one.

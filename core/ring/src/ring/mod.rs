@@ -5,7 +5,7 @@
 //! [`PreferenceList`] combines a partition's slots with the failure detector's view to select the nodes for a request.
 //!
 //! All functions are pure: the same arguments give the same result on every node (docs/internals/replication.md,
-//! ownership-handoff.md, hinted-handoff.md).
+//! membership.md, hinted-handoff.md).
 
 mod arcs;
 mod claim;

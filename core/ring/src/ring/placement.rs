@@ -1,8 +1,9 @@
 //! Replica placement: the occupant of every slot of every partition, as committed by consensus.
 //!
 //! Invariant: what a node may do for a slot follows from its [`SlotEntry`] alone, and applies only to the occupant's
-//! pair of node id and store id. A node that returns with another store is not the occupant: its slots are filled again
-//! (docs/internals/ownership-handoff.md). These types are part of the cluster state, on disk and on the wire.
+//! pair of node id and store id. A node that returns with another store is not the occupant: its slots are filled
+//! again. If A and B have a write that C has missed, and A could return empty under its old name, a read of A and C
+//! would find nothing. These types are part of the cluster state, on disk and on the wire.
 
 use super::{Bits, Partition};
 use rondel_proto::{

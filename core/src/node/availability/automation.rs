@@ -1,6 +1,8 @@
 //! Automatic changes of members: removes members that have been down for long, and gives new members their share.
 //!
-//! This worker keeps the timers, and the [planner](crate::node::planner) decides.
+//! The live voter with the lowest id keeps the timers, and the [planner](crate::node::planner) decides. Delays use the
+//! monotonic clock, and maintenance has no expiry, so a clock jump can't remove a node that is rebooting. Most of a
+//! long delay counts in persisted uptime, or nodes that restart daily would never replace a member.
 
 use super::{downtime::DowntimeRecord, policy::StoredPolicy};
 use crate::{

@@ -1,4 +1,4 @@
-//! The health of each partition's replicas, and the decisions that rest on it (docs/internals/health.md).
+//! The health of each partition's replicas, and the decisions that rest on it (docs/internals/membership.md).
 
 pub(super) mod automation;
 pub(super) mod disk;

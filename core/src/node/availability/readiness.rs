@@ -1,4 +1,8 @@
-//! Readiness for an orchestrator, which stops the next node as soon as this one is ready (docs/internals/discovery.md).
+//! Readiness for an orchestrator, which stops the next node as soon as this one is ready.
+//!
+//! A node is ready once it has its slots, has caught up, votes, and is seen as up by all members. Nodes reach each
+//! other whether or not they are ready, so a cold start can't deadlock. While a member is down, a node waits only for
+//! its slots: after a power cut, two of three nodes would wait for ever to be confirmed as voters.
 
 use super::replicas::ReplicaFault;
 use crate::{

@@ -1,4 +1,9 @@
-//! Asks all members for their condition. Gossip lags by seconds, which is too old for a decision.
+//! Asks all members for their condition. Gossip lags by seconds, which is too old for a decision: B might agree to stop
+//! C before it has heard that A was stopped.
+//!
+//! A decision takes the worst that any member says of each, since a member that is back is of no use to a peer that
+//! still takes it for down. Before a stop, each remaining member also syncs its disk, which may have begun to hang too
+//! recently for its monitor to notice.
 
 use super::{
     disk::TEST_SYNC_MAX,

@@ -1,6 +1,8 @@
 //! Brings the other members up to this node's cluster state, and finds those that do not follow.
 //!
 //! A commit needs only a majority of the voters. Every other member goes on with its old settings until it has the entry.
+//! So an operator's pause, limit or revocation waits for every member that is up. Otherwise a removed user could still
+//! log in at a member whose disk hangs, after the command had succeeded.
 
 use crate::{
     consensus::{DecidedReply, Refused},

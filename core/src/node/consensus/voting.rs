@@ -1,11 +1,16 @@
-//! Voting eligibility: whether this node may vote in consensus (docs/internals/cluster-state.md).
+//! Voting eligibility: whether this node may vote in consensus.
 //!
-//! A voter that was restored from an older disk has forgotten promises. Once the node detects that, it is
-//! *unconfirmed*: it takes part only in unanimous ballots, until it has seen an empty entry of its own committed. No
+//! A voter that was restored from an older disk has forgotten promises. Suppose that A and B commit an entry while C is
+//! down, A stops, and B is rolled back. B and C could then commit another entry for the same epoch. So a starting node
+//! abstains while it asks the members what they know of its earlier runs. If they know more than its disk records, it
+//! is *unconfirmed*: it takes part only in unanimous ballots, until it has seen an empty entry of its own committed. No
 //! earlier run of it can have voted on the entries after that one.
 //!
-//! Detection can miss a rollback, and registers would not survive the resulting fork. So in a cluster that uses
-//! registers, every restarted node is unconfirmed.
+//! Detection misses a rollback that no running member knows of, and registers would not survive the resulting fork: two
+//! placements could share a partition version, and two majorities choose values for one key. So in a cluster that uses
+//! registers, every restarted node is unconfirmed. That is safe while fewer than half of the voters are rolled back,
+//! and thus not with a single voter. Registers are served meanwhile, but if one of three voters is down and another
+//! restarts, the cluster state can't change until the first returns or an operator confirms the second.
 
 use crate::{
     cause::NOTHING_CHANGED,

@@ -1,10 +1,13 @@
-//! Changes of address: a member that starts at a new address keeps its identity and data (docs/internals/cluster-state.md).
+//! Changes of address: a member that starts at a new address keeps its identity and data.
 //!
 //! A node gossips its advertised addresses, and peers dial those in preference to the committed ones. Gossip needs only
 //! an outbound connection and no consensus, so a majority of the voters can move at once. The node then commits its
 //! addresses, which makes them durable. If it knows the current address of no member, a seed names one.
 //!
 //! An address is never a credential: every connection still pins the member's certificate.
+//!
+//! A node does not start at a new address while its certificate answers at the committed one. A copy of a data
+//! directory that is started for a test would otherwise count as the later run, and put the original out of service.
 
 use crate::{
     consensus::{ChangeId, DecidedState, Delta, Member, SetAddress},

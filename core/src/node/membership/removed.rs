@@ -1,4 +1,9 @@
 //! The data of members that were removed by force or displaced: waiting for it, reporting it, and giving it up.
+//!
+//! A member that is removed by force may only be cut off, and may have acknowledged writes that no other has. So it
+//! stays in the cluster state as a *former* member, as does one whose place an empty node has taken. When it learns of
+//! that, it refuses clients and hands off its hints and rows. No tombstones are collected meanwhile, since its old rows
+//! would resurrect their keys. The cluster stops waiting for it after the grace period of tombstones.
 
 use crate::{
     consensus::{

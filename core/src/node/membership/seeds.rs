@@ -1,5 +1,4 @@
-//! Seeds: configured hosts at which a node looks for members whose addresses it does not know
-//! (docs/internals/cluster-state.md).
+//! Seeds: configured hosts at which a node looks for members whose addresses it does not know.
 //!
 //! Each seed has its own task, so a slow lookup delays no other seed. DNS is not trusted: an address counts only if a
 //! member's certificate answers there.

@@ -1,4 +1,4 @@
-//! Polls of the voters' clocks, which drive the node's [`Timekeeper`] (docs/internals/cluster-time.md).
+//! Polls of the voters' clocks, which drive the node's [`Timekeeper`].
 //!
 //! Every change is published to the node's [`Env`], where requests read the time without a lock.
 

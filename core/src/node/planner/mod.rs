@@ -1,7 +1,12 @@
-//! The planner: every decision on a change of members, from one description of the cluster (docs/internals/planner.md).
+//! The planner: every decision on a change of members, from one description of the cluster
+//! (docs/internals/membership.md).
 //!
 //! It is pure. [`draft`] turns an intention into a [`MemberChange`], and a [`ClusterDescription`] lists the
 //! [obstacles](PlanObstacle) to any such change. An automatic step waits while there is one; an operator sees them as warnings.
+//!
+//! Automatic replacement, rebalancing, discovery, an operator's plans and safe stops all ask this one planner, so none
+//! can undo another's precaution. It can't rule out that a second node fails just after the description. That is the
+//! same as a failure during the rebuild: the partition's registers wait for the second node, or for an operator.
 
 pub(super) mod draft;
 #[cfg(test)]

@@ -9,7 +9,7 @@
 //! * A request's [`ReplyTo`] is completed once: by the peer, by the deadline, or when the connection closes.
 //! * Queues are bounded in entries and bytes, and a full queue fails a request at once with `Overloaded`.
 //! * Only committed members are served, apart from the few messages that are open to non-members
-//!   (docs/internals/cluster-state.md).
+//!   (docs/internals/membership.md).
 //! * A message is never sent to a peer that has another schema for it.
 //! * An idle connection between members carries no packets (`watchdog`).
 //! * Two members that can't reach each other connect through a third that reaches both (`dial`, `tunnel`, `relay`).

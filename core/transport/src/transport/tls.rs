@@ -1,9 +1,9 @@
 //! Mutual TLS 1.3 with self-signed, pinned certificates.
 //!
 //! There is no CA key to steal. A certificate is trusted because its fingerprint is in the committed membership
-//! (docs/internals/cluster-state.md). The dialling side pins the expected fingerprint in the handshake. The accepting side takes
-//! any well-formed certificate and checks its fingerprint afterwards, because a joining node's is not known yet. In
-//! both cases the handshake proves that the peer holds the private key. Dates and names in certificates are ignored.
+//! (docs/internals/membership.md). The dialling side pins the expected fingerprint in the handshake. The accepting side takes
+//! any well-formed certificate and checks its fingerprint afterwards, because a joining node's is not known yet. In both cases
+//! the handshake proves that the peer holds the private key. Dates and names in certificates are ignored.
 
 use crate::env::Env;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};

@@ -1,4 +1,4 @@
-//! The data of members that were removed by force, or whose place an empty node has taken (docs/internals/planner.md).
+//! The data of members that were removed by force, or whose place an empty node has taken.
 
 use crate::kv::{
     harness::{Nodes, bucket, with_config, with_nodes},

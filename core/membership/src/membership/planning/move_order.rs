@@ -1,4 +1,4 @@
-//! The order in which the slots of one partition move (docs/internals/ownership-handoff.md).
+//! The order in which the slots of one partition move.
 //!
 //! A plan may give a slot to a node that is to give up another slot of the same partition. That node hands its old slot
 //! off first. Otherwise it would hold two replicas for a while, and its loss would cost both.

@@ -1,5 +1,8 @@
-//! Stray replica cleanup: deletes rows for which this node owns no slot, once all their owners hold them
-//! (docs/internals/ownership-handoff.md).
+//! Stray replica cleanup: deletes rows for which this node owns no slot, once all their owners hold them.
+//!
+//! Every owner must confirm that it durably holds at least this row, at an unchanged partition version. An owner that
+//! had it only in memory could lose power, and leave the write with too few replicas. The row must also be unchanged
+//! and have no hint when it is deleted, since this node may meanwhile have accepted a write for an owner that is down.
 //!
 //! Whether a row is a stray depends on its n_val: the owner of a partition's fifth slot does not own items with three
 //! replicas. Strays are found in three ways:

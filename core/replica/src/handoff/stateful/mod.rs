@@ -1,4 +1,4 @@
-//! Handoff for vnodes that own their state: the target's side of a move (docs/internals/stateful-vnodes.md).
+//! Handoff for vnodes that own their state: the target's side of a move.
 //!
 //! [`refill`] copies the other replicas into one that has lost its state, and [`hints`] delivers the writes that one has missed.
 

@@ -1,4 +1,7 @@
 //! Refills a replica that has lost its state, by merging all other replicas into it.
+//!
+//! The vnode starts as `Copied` if all of them were whole, as `Lost` if none was, and otherwise as `Behind`. Its node
+//! counts as rebuilding meanwhile.
 
 use super::PAGE_TIME;
 use crate::{

@@ -1,7 +1,11 @@
-//! Coordinates the commands of vnodes that own their state (docs/internals/stateful-vnodes.md).
+//! Coordinates the commands of vnodes that own their state.
 //!
 //! One vnode runs a command. With replicas, a [write](replicate) then sends the values that it has touched to the others.
 //! A read or a strict write first [brings that vnode up to date](reconcile).
+//!
+//! Since values are replicated, a command need not be deterministic. Running it on every replica would leave one that
+//! was silent different for ever, since core can neither repeat nor skip it. For the same reason, the coordinator
+//! repeats a write only where it was refused. After silence, its outcome is unknown.
 
 pub(crate) mod pull;
 mod reconcile;

@@ -1,4 +1,7 @@
 //! The read quorum of a command: brings one replica what a quorum has of the keys that the command reads.
+//!
+//! The coordinator asks R owners for the hash of those keys. If the hashes differ, it pulls into the best owner, where
+//! the command then runs, and repairs the others in the background.
 
 use super::pull::{NodeFailure, PullPurpose, ReplicaSet};
 use crate::{

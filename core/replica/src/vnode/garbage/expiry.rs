@@ -1,7 +1,7 @@
 //! The running totals of expired items, for each index shard.
 //!
 //! A shard's tally includes the items that have expired by its *watermark*. The counting task advances the watermark, and
-//! the lanes report each change of an item below it. So an expired value is read once (docs/internals/cluster-time.md).
+//! the lanes report each change of an item below it. So an expired value is read once.
 
 use crate::{
     store::{

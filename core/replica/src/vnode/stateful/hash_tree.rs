@@ -1,4 +1,4 @@
-//! The hashes by which replicas compare a vnode's state (docs/internals/stateful-vnodes.md).
+//! The hashes by which replicas compare a vnode's state.
 //!
 //! A leaf is a range of keys, and its hash is the sum of its entries' digests. So the hash of any range is a sum of leaves, plus the
 //! entries at its two ends, and replicas need not agree on their leaves. Core learns of a write only after its handler has run. So a

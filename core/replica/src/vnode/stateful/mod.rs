@@ -1,10 +1,13 @@
-//! Vnodes that own their state, in memory or in a directory (docs/internals/stateful-vnodes.md).
+//! Vnodes that own their state, in memory or in a directory (docs/internals/membership.md).
 //!
 //! Each slot has a vnode of its own. A service has its own [lanes](lane), which may block on their disks. A lane derives
 //! each slot's [role](role) from the cluster state, and records it before it acts on it.
 //!
 //! Invariant: at most one vnode serves a slot, and it has every write that the slot has acknowledged, or has been told of a
 //! loss.
+//!
+//! Core does not forward commands during a move, as riak_core allows, because that can lose or double them. Replaying a
+//! log would need deterministic commands, and sealing a slot for the whole copy would stop a large one for minutes.
 
 mod audit;
 mod commands;

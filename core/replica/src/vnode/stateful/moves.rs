@@ -1,4 +1,21 @@
 //! A lane's part in moves and splits: the source's pages and its seal, the target's imports, and the copy into children.
+//!
+//! A move has the phases of any ownership handoff. In Dual, only the source runs commands:
+//!
+//! 1. The target pulls numbered pages into an empty vnode. After a restart of either side, a new copy begins.
+//! 2. The source sends the keys that were written behind the copy, including removals. If they don't shrink, it
+//!    throttles writes. A write that names no keys ends the copy, and further ones wait until the move ends.
+//! 3. With the page that leaves nothing to send, the source *seals* the slot on disk, and holds its requests. If the
+//!    seal were only in memory, the source could restart and serve a write that the target never gets.
+//! 4. The target records that it is complete, and proposes Switch.
+//! 5. Only a newer partition version ends the seal. The held requests then fail the fence, and their senders follow the
+//!    slot. A source that has waited too long proposes Abort.
+//!
+//! A copy outlives a change of the partition version, but its seal does not. The target completes only on a page that
+//! was sealed at its own version, since the source may have served a write before it repeated its last page.
+//!
+//! A split uses the same copy, one slot at a time, while the parent serves keys. One write of the records then retires
+//! the parent and makes all children live. `xtask/models/src/vnode_moves.rs` checks the rules of a move.
 
 use super::{
     copy::LiveCopy,

@@ -1,4 +1,9 @@
 //! A node's role in a slot, and how a newer cluster state changes it. This is the protocol's pure part.
+//!
+//! A loss stays in the slot's record, and moves with the slot, until a vnode has heard of it. The vnode starts as
+//! `Lost` if its state is gone: after a crash with state in memory, a forced removal of the owner, or the loss of its
+//! directory. It starts as `Behind` if it may lack writes: after a rollback or a disk failure, or if the other side of
+//! a sealed move was removed by force and may have served.
 
 use super::message::UntoldLoss;
 use crate::ring::{Occupant, Partition, Phase, SlotEntry};

@@ -1,8 +1,8 @@
-//! The node's hybrid logical clock: cluster time, but later than every timestamp issued or seen (\[HLC\],
-//! docs/internals/cluster-time.md).
+//! The node's hybrid logical clock: cluster time, but later than every timestamp issued or seen \[HLC\].
 //!
 //! Future timestamps are the exception. A write still exceeds the one that it replaces, but the clock does not keep it, so
-//! it never spreads to other keys.
+//! it never spreads to other keys. Stored timestamps are never rewritten, since an old value with a new timestamp could
+//! beat a later write.
 
 use crate::causal::{Horizon, is_future, later_than};
 use rondel_proto::id::Hlc;

@@ -1,9 +1,12 @@
-//! Fork detection: finds members whose cluster state is on another branch, and rejoins a cluster that was recovered
-//! (docs/internals/cluster-state.md).
+//! Fork detection: finds members whose cluster state is on another branch, and rejoins a cluster that was recovered.
 //!
 //! Nodes gossip the hashes of their states. When two differ at one epoch, or a member follows another lineage, the node
 //! fetches the states of all members ([`survey`]). It adopts a state that continues its own, or that has dropped its
 //! branch. Any other fork is recorded, and stops all changes until an operator [resolves](resolving) it.
+//!
+//! Nodes keep serving data while all branches have the same members and placement. If those differ, a read through one
+//! branch could miss a write through the other, so a node serves only if a majority of the members is on its branch. A
+//! member that has only the common entries counts for neither.
 
 mod resolving;
 mod survey;

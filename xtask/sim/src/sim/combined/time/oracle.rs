@@ -1,8 +1,8 @@
 //! Sets clocks wrong, and judges timestamps, TTLs and last-write-wins by the true time.
 //!
-//! It excuses only what docs/internals/cluster-time.md allows. Nodes may be ahead while most voters are. They may be behind
-//! by their downtime while most voters are. A node that restarts with a wrong clock may do either until it has polled.
-//! During cuts, failed requests are left to the availability oracle. Otherwise all must succeed.
+//! It excuses only what the rules in `core/membership/src/cluster_time` allow. Nodes may be ahead while most voters are.
+//! They may be behind by their downtime while most voters are. A node that restarts with a wrong clock may do either until
+//! it has polled. During cuts, failed requests are left to the availability oracle. Otherwise all must succeed.
 
 use super::counts::{TimeCheck, TimeCounts};
 use crate::sim::combined::{
