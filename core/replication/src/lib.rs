@@ -1,15 +1,17 @@
 //! Cross-cluster replication: two linked clusters continuously compare their data, and each pulls what it lacks
-//! (docs/internals/cluster-links.md).
+//! (docs/internals/membership.md).
 //!
 //! Positions, hash tree leaves and digests depend on neither the partition count nor the replication factor, so a
 //! replication link is anti-entropy with another cluster's owners. The first owner of each partition ([`sink`]) asks
 //! its remote counterpart ([`source`]) for partition hashes, then for leaf hashes, then for rows. New writes are also
-//! replicated in real time ([`live`]).
+//! replicated in real time ([`live`]). Rows are merged and never get a new dot, or a counter that came back over the
+//! link would count twice.
 //!
 //! Applications depend on `rondel-core`. Hidden items serve only that crate, and may change in any release.
 //!
-//! No progress is persisted: a missed write shows up as a difference in a later round. Tombstones and expired items are
-//! collected in all clusters together (`gc::agreeing` in `rondel-core`).
+//! No progress is persisted: a missed write shows up as a difference in a later round, whereas a queue of unsent writes
+//! would be lost with its node. Tombstones and expired items are collected in all clusters together (`gc::agreeing` in
+//! `rondel-core`).
 
 #[doc(hidden)]
 pub mod client;

@@ -1,5 +1,9 @@
 //! Real-time cross-cluster replication: long-polls each node of the other cluster for its recent writes. A node answers as
 //! soon as it has any.
+//!
+//! The remote node buffers those writes in memory, and only while it is being polled. Comparison finds any overflow or
+//! loss. Large and small rows travel in separate replies, so that a large one that misses its deadline takes no small
+//! one with it.
 
 use super::{
     client::unexpected_reply,

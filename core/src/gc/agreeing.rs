@@ -1,9 +1,21 @@
 //! Tombstone garbage collection across clusters: a deleted or expired item is removed when no linked cluster has an
-//! older replica, and then in all of them (docs/internals/cluster-links.md).
+//! older replica, and then in all of them.
 //!
 //! A node that queries its own members about an item also queries the linked clusters. Each answers for its members,
 //! and forwards the query to its own linked clusters that it has not reached yet. The query thus covers all directly
-//! and indirectly linked clusters (the family), and a single unreachable one blocks collection.
+//! and indirectly linked clusters (the family), and a single unreachable one blocks collection, since a deleted key
+//! would return from it. A node refuses a query that omits one of its linked clusters, because the collecting node may
+//! not know of that link yet.
+//!
+//! The initiator removes a tombstone last, so that it can retry. A tombstone that remains anywhere is replicated again,
+//! and collected later. Tombstones need only be equally old, because over a one-way link they never become identical.
+//! Pruning a version vector needs identical values, however: a cluster that only receives would otherwise drop its
+//! tombstone for a value that the sender still has.
+//!
+//! With filtered links, a cluster is asked only about the keys that its link carries, or an unrelated key of the same
+//! name would keep a tombstone for ever. The query lists only those clusters as asked. Suppose that east, middle and
+//! west form a ring, and that the link between west and east does not carry x. If west counted as asked, middle would
+//! not pass east's query on, and x would return from west.
 
 use super::tombstones::{self, ANY_TOMBSTONE, ASK, Due, LET_GO};
 use crate::{

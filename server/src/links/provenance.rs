@@ -1,7 +1,15 @@
-//! Safety check of a replication link between clusters of which one holds restored data (docs/internals/cluster-links.md).
+//! Safety check of a replication link between clusters of which one holds restored data.
 //!
 //! A restored backup merges with the cluster that it came from like a stale replica. That is safe only while that cluster
 //! has every tombstone since the backup, and only if the restore has kept the backup's dots.
+//!
+//! So the clusters exchange the origins of their restores, their garbage collection horizons, their related lineages,
+//! and a sample of the rows that a restore has written under new dots. They refuse the link in these cases:
+//!
+//! * One holds a backup of the other, or of a cluster that the other is or was linked to. The other's horizon is later
+//!   than the start of the backup, or the restored cluster's horizon is later than the start of the restore.
+//! * Both were restored from backups of one source, which lie about a grace period or more apart.
+//! * A sampled key exists in both, with version vectors that share no actor.
 
 use crate::{backup::Origin, services::ServiceRegistry};
 use futures_util::StreamExt as _;

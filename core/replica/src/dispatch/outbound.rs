@@ -1,4 +1,4 @@
-//! Whether this cluster may send data to other systems: a copy of it must not (docs/internals/copies.md).
+//! Whether this cluster may send data to other systems: a copy of it must not.
 
 use super::Shared;
 use crate::topology::CopyMark;

@@ -1,4 +1,9 @@
 //! A round of cross-cluster replication: compares hash trees with the remote owners, and measures the lag.
+//!
+//! The lag advances only if the remote owner vouches that it has all writes. It first asks the other members for the
+//! hints that they hold for it, and reports where it may have missed writes. Otherwise an owner that has just returned
+//! would show no difference, and the lag would look small although a write has not crossed. Rows are copied in any
+//! case.
 
 use super::{LinkSink, fetching::LATE_AFTER};
 use crate::{

@@ -1,4 +1,7 @@
 //! Fetches the rows of differing leaves from a remote node, page by page.
+//!
+//! A large row may be on its way for so long that its key is deleted and its tombstone collected meanwhile. So after a
+//! late reply, the receiver asks whether the sender still has rows with these digests, and skips the others.
 
 use super::{BROUGHT_WITHIN, Brought, LinkSink};
 use crate::{

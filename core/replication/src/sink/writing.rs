@@ -1,4 +1,7 @@
 //! Merges the rows that arrive over a link into their owners in this cluster.
+//!
+//! A row that can't be written does not block the rest. It is retried as rarely as a permanent difference, and the lag
+//! grows until then.
 
 use super::{LinkSink, paused};
 use crate::{

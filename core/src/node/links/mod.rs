@@ -2,6 +2,13 @@
 //!
 //! Each cluster stores a link as an internal property set, with a shared secret. An offer is a link whose remote
 //! cluster is not known yet.
+//!
+//! A remote node is no member, so each of its requests carries a hash of the secret and its own certificate. That proof
+//! is useless to any other node. The secret of an offer's token serves once: the clusters agree on a new one over the
+//! connection that it has authenticated.
+//!
+//! Once a link is removed, each cluster collects tombstones on its own. So both remember the other, and an operator who
+//! links them again must accept that deleted keys may return.
 
 mod addresses;
 mod answering;

@@ -1,7 +1,17 @@
-//! Tells a cluster that has stayed from one that may be a copy (docs/internals/copies.md).
+//! Tells a cluster that has stayed from one that may be a copy (docs/internals/membership.md).
 //!
-//! Each node records its *home*: where it runs, and on which files. A node that starts elsewhere is *away*, and sends nothing
-//! to other systems until it meets a member that is at home, or an operator has decided.
+//! A copy has the certificates, links and outboxes of its original. If a staging copy announced its addresses over a link, a
+//! tester who erased a bucket would erase it in production too.
+//!
+//! So each node records its *home*: where it runs, and on which files. A node that starts elsewhere is *away*, and sends
+//! nothing to other systems until it meets a member that is at home, or an operator has decided. One node may thus move
+//! without an operator, but a whole cluster may not. A new member begins away too, or a node that joined the copy would
+//! vouch for all others.
+//!
+//! Snapshots of whole volumes that run under the same seed names look like rescheduled pods. A linked cluster catches
+//! them: it refuses new addresses from a node that still answers at its old one, and the sender then holds its whole
+//! cluster as a suspected copy. They go unnoticed if there is no link, or if the linked cluster can't reach the
+//! original.
 
 use super::hosts::{Host, HostPort};
 use crate::{

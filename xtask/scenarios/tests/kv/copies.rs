@@ -1,4 +1,4 @@
-//! A cluster that starts from snapshots of a linked cluster's disks (docs/internals/copies.md).
+//! A cluster that starts from snapshots of a linked cluster's disks.
 
 use crate::kv::{
     harness::{FAR, Nodes, with_clusters},

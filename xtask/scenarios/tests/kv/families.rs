@@ -1,5 +1,5 @@
 //! Tombstone garbage collection across linked clusters: all collect together, and no deleted value is resurrected,
-//! whichever nodes were down (docs/internals/cluster-links.md). Each schedule fails if a rule is broken.
+//! whichever nodes were down (`core/src/gc/agreeing.rs`). Each schedule fails if a rule is broken.
 
 use crate::kv::{
     harness::{FAR, Nodes, bucket, with_clusters},
