@@ -1,5 +1,8 @@
 //! The register of a lease. Each operation is idempotent and safe if it takes effect late, so an unknown outcome needs
 //! only a retry.
+//!
+//! An acquisition has a random id, so that its retry does not wait for its own lease. Renewals and releases name their
+//! token, so that a late release does not end the successor's.
 
 use crate::{
     register::{Alter, Draft, Operations, Register},

@@ -1,4 +1,8 @@
 //! The holder's side of a lease or of a task's claim: when to renew it, and when to stop relying on it.
+//!
+//! A holder counts from when it *sent* its last successful request, renews after a third of the time to live, and stops
+//! after nine tenths. If it counted from a delayed reply, it would still work after its successor had acquired the
+//! lease. A renewal with an unknown outcome does not count.
 
 use crate::{env::Env, register::RegisterError, request::RequestError};
 use std::{

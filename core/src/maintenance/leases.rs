@@ -2,6 +2,9 @@
 //!
 //! Time is measured on the store's uptime clock, so wall clocks play no part; [`late_expiry`] makes up for outages. The delete is an ordinary round, which
 //! makes the value disappear for all readers at once.
+//!
+//! Transfers carry the remaining time. So a value never expires early for a client that counts from when it sent the
+//! write.
 
 use super::{
     due::{self, TURN_MS},

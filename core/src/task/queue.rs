@@ -2,6 +2,9 @@
 //!
 //! The owners of a task take turns, so that a later owner steps in when the first has no free worker. Turns only save
 //! requests: the claim decides who runs a task.
+//!
+//! So there is no leader, and scheduling capacity grows with the ring. The cost is three Paxos writes per task, and
+//! that an idle node can't take the tasks of busy owners.
 
 use crate::{
     Cluster,

@@ -1,7 +1,21 @@
-//! The state transitions of a task, as pure functions (docs/internals/consensus.md).
+//! The state transitions of a task, as pure functions.
 //!
 //! A worker sends its own clock's readings, because a node with a skewed clock runs no tasks but may still coordinate
 //! registers. Its operations are idempotent, so an unknown outcome needs only a retry.
+//!
+//! `xtask/core-scenarios/tests/tasks.rs` has the counterexamples of these rules:
+//!
+//! * A claim checks the due time in its round, since a stale owner may propose a task that is claimed or postponed.
+//! * A claim moves the due time ahead, and is renewed like a lease. So a crash does not lose the task, and two owners
+//!   do not run a slow one. Unlike a lease, it ends by cluster time, so a jump of most clocks can make attempts
+//!   overlap.
+//! * Only the interruption of a suspect's run is charged as an attempt. So a task that kills its node fails in the end,
+//!   without using up the attempts of its neighbours.
+//! * Renewing and finishing compare the claim's id, and scheduling or cancelling voids the claim. So a slow run neither
+//!   revives a cancelled task nor deletes its successor.
+//! * Failures back off, so that a short outage does not use up all attempts. An exhausted task stays for an operator.
+//! * The write that ends a run puts the task's follow-up in its place, so that no change during the run is missed.
+//! * Retries share a run id, by which effects can be deduplicated, and get their claim's token for fencing.
 
 use super::record::{Annex, Record};
 use crate::{

@@ -1,4 +1,4 @@
-//! Durable tasks on simulated clusters, with a counterexample for each rule of docs/internals/consensus.md.
+//! Durable tasks on simulated clusters, with a counterexample for each rule of `core/src/task/transitions.rs`.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

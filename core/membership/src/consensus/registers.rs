@@ -1,4 +1,8 @@
-//! Register settings in the cluster state, and the entry that raises partition versions (docs/internals/consensus.md).
+//! Register settings in the cluster state, and the entry that raises partition versions.
+//!
+//! Fencing tokens only increase. A token exceeds the key's previous one, the tokens of the partition's collected
+//! tombstones, and the cluster's floor plus 2³² times the partition version. A restore raises that floor. If a deleted
+//! lock began again at token 1, storage that had seen token 7 would refuse its holder for ever.
 
 use super::{
     change::{FORMAT_OF_REGISTERS, FORMAT_OF_SCALE, refuse},

@@ -1,5 +1,8 @@
-//! Writes of registers that an accepted loss has dropped, and that survive in a row outside their owners
-//! (docs/internals/consensus.md).
+//! Writes of registers that an accepted loss has dropped, and that survive in a row outside their owners.
+//!
+//! Such a row may be the write's last replica, so a member quarantines it. Only an operator brings it back, as a new,
+//! conditional write. If it were handed off instead, a lock could read as free after the loss, and be held again when
+//! some node happened to return.
 //!
 //! Accepting a loss raises the partition's version, and with it all later tokens, by far more than other changes do. So a
 //! row's ballot and token show whether it predates a loss. A mistake makes a node keep a row that it could have deleted.

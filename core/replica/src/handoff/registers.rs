@@ -1,5 +1,4 @@
-//! Transfers of registers: ownership handoff, rebuild, anti-entropy and the repair of corrupt rows
-//! (docs/internals/consensus.md).
+//! Transfers of registers: ownership handoff, rebuild, anti-entropy and the repair of corrupt rows.
 //!
 //! Rows are never merged. A node takes the row with the higher ballot, and first removes the rows that it can't vouch
 //! for and that its sources don't have, since their tombstones may have been collected.

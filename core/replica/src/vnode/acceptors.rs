@@ -1,7 +1,12 @@
-//! A node's register acceptors: their state by partition, and whether the node may vote there (docs/internals/consensus.md).
+//! A node's register acceptors: their state by partition, and whether the node may vote there.
 //!
-//! A node does not vote in a partition where it has lost rows, until it has rebuilt them. After a restart it also
-//! waits until enough other owners have vouched that its store was not rolled back.
+//! A node does not vote in a partition where it has lost rows, until it has rebuilt them. After a restart it also waits
+//! until enough other owners have vouched that its store was not rolled back. That check is not consensus: it misses a
+//! rollback if none of those owners had heard of the lost writes, and the `redb` backend detects none.
+//!
+//! A marker on disk records each lost partition. It covers a range, so that after a split each child counts as a new
+//! loss. Otherwise the node could rebuild the first child, remove the marker, and vote in the others without their
+//! rows. A corrupt block counts only for its own keys, until the node restarts.
 
 use super::service::{ErasedService, acceptors_table, items_table};
 use crate::{

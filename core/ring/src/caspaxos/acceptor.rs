@@ -2,6 +2,9 @@
 //!
 //! Promises are kept in memory. The disk holds only a ceiling that no promised round exceeds, and a restarted acceptor
 //! refuses every round up to it. So phase 1 needs a sync only when it raises the ceiling.
+//!
+//! Suppose that a restart forgot promises. B and C promise, and B accepts y. C restarts, and accepts x under a lower
+//! ballot, as does A. Then x is acknowledged, but a read of B and C finds y newer.
 
 use super::Ballot;
 use bytes::Bytes;

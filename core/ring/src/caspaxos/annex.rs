@@ -3,6 +3,10 @@
 //!
 //! The entries have the shape of stamps, and precede the stamps in [`Item::recent`](super::Item). There they outlast a
 //! delete, and a tombstone stays a row without a payload. A row without entries is the same as in every release.
+//!
+//! An acceptor that already holds the write which started the time to live keeps its own expiry time. If each round
+//! passed on the remaining time instead, it would add its own duration, and a count under continuous adds would never
+//! expire.
 
 use super::{
     item::Stamp,

@@ -1,4 +1,7 @@
 //! Proposals: applying a batch of operations to a register's newest value, and resolving earlier attempts.
+//!
+//! A row holds the ids of its latest writes. An earlier attempt that is among them has taken effect. One that is not is
+//! void once a higher ballot is chosen, if the history reaches back far enough. Otherwise its outcome is unknown.
 
 use super::{
     CallAttempt, DeltaSwap, DroppedReceipts, Expectation, Item, Payload, Receipt, Swap,

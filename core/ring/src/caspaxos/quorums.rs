@@ -1,4 +1,12 @@
 //! Quorums of a register. They count slots, not nodes, and a moving slot counts differently in each phase.
+//!
+//! A moving slot promises through the owner that serves its reads, and accepts through both sides. Otherwise A and B
+//! could accept x after the next owner E has copied A's rows, and after the switch E and C would report nothing.
+//!
+//! A value is proven only if a majority of the stable slots holds exactly its ballot on disk, and the ballot is known
+//! to be chosen. Holding a copy is no acceptance. Suppose that only A has accepted x, and B has promised a higher
+//! ballot, under which C has accepted y. If B copied x and a read of A and B returned it, the next round would find y,
+//! which has not seen x. "Not found" needs a majority without a row, which is not the same as a tombstone.
 
 use super::{Ballot, Report};
 use crate::ring::{Occupant, PartitionSlots, Phase, SlotEntry};

@@ -1,5 +1,8 @@
-//! Lost majorities: finds the partitions whose registers can't be rebuilt, and lets an operator accept the loss
-//! (docs/internals/consensus.md).
+//! Lost majorities: finds the partitions whose registers can't be rebuilt, and lets an operator accept the loss.
+//!
+//! Nothing is given up automatically. After an operator has accepted a loss, the affected nodes rebuild from all
+//! remaining owners, and remove nothing. The permission is kept in memory, and ends with the rebuild or a ring split,
+//! so it can't cover a later loss. Keys whose replication factor still has a majority are rebuilt as usual.
 
 use crate::{
     caspaxos::Quorums,

@@ -1,4 +1,7 @@
 //! Enabling the register types of optional features in a cluster, such as the call logs of pushed feeds.
+//!
+//! A program adds each type explicitly, as it does leases and tasks. A node that lacks a type of the cluster can't
+//! receive slots, so an implicit type would stall handoff to an earlier release.
 
 use crate::{
     consensus::{Change, FORMAT_OF_DELIVERY, UseRegisters},

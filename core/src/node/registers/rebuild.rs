@@ -1,7 +1,10 @@
-//! The rebuild of lost and corrupt registers (docs/internals/consensus.md).
+//! The rebuild of lost and corrupt registers.
 //!
 //! The node first has the partition's version raised. That ends the ballots which may still count a vote that the
 //! node has forgotten. Only then does it fetch the rows from a majority, and vote again.
+//!
+//! Suppose that the version stayed. A accepts x and loses it, and is rebuilt from B and C, which do not have x yet.
+//! Then B accepts x, the coordinator counts A and B, and a read of A and C misses x.
 
 use crate::{
     consensus::{Change, RaiseVersions},

@@ -1,5 +1,4 @@
-//! Salvage: copies the writes that only removed nodes have from their data directories into the cluster
-//! (docs/internals/consensus.md).
+//! Salvage: copies the writes that only removed nodes have from their data directories into the cluster.
 //!
 //! Items are merged, and registers are written through consensus. Tombstones are skipped, so no key is deleted.
 

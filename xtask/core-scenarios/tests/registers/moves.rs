@@ -1,4 +1,4 @@
-//! The counterexamples of docs/internals/consensus.md for moving slots and partition versions.
+//! The counterexamples for the rules of registers on moving slots and partition versions.
 
 use super::*;
 use rondel_core::{consensus::Wish, ring::Position, testing::Link};

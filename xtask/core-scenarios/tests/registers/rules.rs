@@ -1,4 +1,4 @@
-//! The counterexamples of docs/internals/consensus.md for rounds and tombstones.
+//! The counterexamples for the rules of registers on rounds and tombstones.
 
 use super::*;
 use rondel_core::testing::{CrashMode, Link};

@@ -1,4 +1,4 @@
-//! Coverage planning for registers: a majority of each partition's slots answers (docs/internals/consensus.md).
+//! Coverage planning for registers: a majority of each partition's slots answers.
 //!
 //! Stable slots are preferred. A moving slot answers through the side that is read. It counts only after its other side
 //! has confirmed the partition version, because that side may have become the sole owner through a forced removal.

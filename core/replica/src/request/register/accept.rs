@@ -1,5 +1,9 @@
 //! The message of Paxos phase 2: a delta against the previous ballot where that is smaller, and the whole item for the
 //! acceptors that lack this ballot.
+//!
+//! An acceptor applies a delta only if its row has that ballot. A ballot identifies its value, so Paxos is unchanged.
+//! The other acceptors get the whole item even after a majority has answered, or one that has missed a write would
+//! refuse all later ones. `xtask/models/src/deltas.rs` checks these rules.
 
 use super::{
     Target,

@@ -1,6 +1,13 @@
 //! The Paxos rounds of one batch of operations on a register.
 //!
-//! A reply is sent only once the value that it rests on is known to be chosen. That includes refusals.
+//! A reply is sent only once the value that it rests on is known to be chosen. That includes refusals. If only A had x
+//! and a read returned it, a read after A's death would return the value before x.
+//!
+//! A coordinator skips phase 1 for a key that it has written last, by proposing the next *step* of the same ballot. It
+//! returns to phase 1 after a refusal, a new partition version or a restart, and when a peer has suspected it: others
+//! may then have written so often that the outcome of a refused step would be unknown. A coordinator that keeps losing
+//! rounds, and has proposed no change, returns its operations to their senders, so that a nearer rival can't starve
+//! them.
 
 use super::{
     MAJORITY_WAIT, RETRY_PAUSE, RegisterError, Target,

@@ -1,7 +1,8 @@
-//! Garbage collection of register tombstones (docs/internals/consensus.md).
+//! Garbage collection of register tombstones.
 //!
 //! A tombstone is removed once it is chosen and every owner holds it, while no slot of the partition is moving. An
-//! owner that is down therefore delays it.
+//! owner that is down therefore delays it, since a later read would find that owner's older value. The tombstone leaves
+//! its round in the partition's bounds, so that a late message can't bring the value back.
 
 use crate::{
     caspaxos::{Action, Item},
