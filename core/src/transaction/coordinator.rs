@@ -1,6 +1,18 @@
 //! The coordinator of a transaction: two-phase locking with wound-wait, and two-phase commit with presumed abort.
 //!
 //! It keeps no state that others need. If it dies, its record decides what becomes of its intents.
+//!
+//! `xtask/core-scenarios/tests/transactions/rules.rs` and `xtask/models/src/commit.rs` have the counterexamples of
+//! these rules:
+//!
+//! * Every step compares the attempt, or an aborted attempt could take effect.
+//! * After a begin or a prepare with an unknown outcome, a new attempt starts. A late begin would otherwise revive an
+//!   expired record, and a late prepare would be applied twice.
+//! * A commit with an unknown outcome is repeated, and stays unknown if the record is gone, since the sweeper may have
+//!   finished it.
+//! * A committed record stays until all keys are applied, or the remaining intents would be discarded.
+//! * A request with an idempotency key is cancelled only if its record is still pending. The commit of a duplicate may
+//!   be what has failed its condition, and the client would run the transaction anew.
 
 mod availability;
 mod begin;

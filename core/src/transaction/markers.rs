@@ -2,6 +2,13 @@
 //!
 //! A committed record does not say whether its transaction is later than a snapshot. The node that applies an intent reads
 //! any one marker to learn the order. The read must begin after the attempt has its record and all its locks.
+//!
+//! If the marker is empty, the transaction is earlier, and if it is active, later. If it is opening, the node reads the
+//! snapshot register, and stores the result in the record unless another node has.
+//!
+//! The coordinator reads the marker beside its commit. Reading it beside the prepares would take as long, but a
+//! snapshot would then have to find attempts without locks, which needs an index of pending records, and records of
+//! aborts.
 
 use super::{
     record::{self, OrderCommit, Record, UNORDERED},

@@ -1,4 +1,4 @@
-//! Strictly serializable transactions over [registers](crate::register) (docs/internals/transactions.md).
+//! Strictly serializable transactions over [registers](crate::register) (docs/internals/consensus.md).
 //!
 //! A transaction names all its keys at once, and each operation sees only its own key. To compute across keys,
 //! [read them together](Cluster::read_together), and make the transaction conditional on their tokens.

@@ -1,4 +1,12 @@
 //! Intent resolution: any node can carry out the decision in a transaction's record.
+//!
+//! A node applies an intent if its attempt has committed, and discards it if the attempt has no record. But a first
+//! attempt is *early*: it begins beside its prepares, so its record may still be on its way. The resolver therefore
+//! first writes a fresh tombstone, the *fence*, on which an early begin fails. An early begin also fails after its
+//! deadline, which tombstones outlive. Without these rules, a late begin could commit half a transaction.
+//!
+//! A read that finds an intent reads the record, and returns the value without waiting if that is pending. Reads never
+//! fence, since that would abort a running transaction.
 
 use super::{
     TransactionState, markers,

@@ -1,5 +1,18 @@
 //! Snapshots for backups: one register divides transactions into earlier ones, which the snapshot waits for, and later
 //! ones, which leave before-images.
+//!
+//! To *drain* is to wait for all attempts that hold a lock, and to apply all committed records. A snapshot takes three
+//! steps, whose drains keep two nodes from applying one transaction, one as earlier and one as later:
+//!
+//! 1. It claims all markers as *opening*, and drains.
+//! 2. It takes the snapshot register, and drains again.
+//! 3. It makes the markers *active*.
+//!
+//! The first later transaction on a key saves a before-image, which all writes keep. The image keeps its index terms
+//! under a shadow field, so that the snapshot still lists a deleted key. Only the snapshot's own images count, since a
+//! predecessor's would hide acknowledged writes. A snapshot is valid only if it still holds the register and all
+//! markers at its end, because transactions stop saving images without them. `xtask/models/src/snapshots.rs` checks
+//! these rules.
 
 mod claim;
 mod drain;

@@ -3,6 +3,10 @@
 //! Writes increment, and `serial` runs each transaction at its commit. If every operation sees what `serial` held at
 //! some moment of its run, the history is strictly serializable. What a resolver has learnt stays in a flag, so any
 //! number of resolvers can act on it, however late.
+//!
+//! This model and those of snapshots and generations assume that tombstones outlive requests, and that the wait before
+//! a retirement outlasts the old records and every node's lag. They leave out Paxos and its cached ballots, lost
+//! majorities, deletes, index terms, size limits and replies with an unknown outcome.
 
 use crate::{KEYS, Protocol, Scenarios, refute, require, verify};
 use stateright::Property;

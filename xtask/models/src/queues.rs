@@ -1,6 +1,7 @@
 //! Lock queues with wounds, sharers, turns and a single-key write. Transaction 0 is the oldest of three.
 //!
-//! No waiter gives up, and only a dead function's turn expires, so no timeout hides a deadlock.
+//! No waiter gives up, and only a dead function's turn expires, so no timeout hides a deadlock. The model has no second
+//! coordinator and no wait-die, and does not prove freedom from starvation.
 
 use crate::{KEYS, Protocol, Scenarios, refute, require, verify};
 use stateright::{Model, Property};

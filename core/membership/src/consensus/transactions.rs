@@ -1,4 +1,9 @@
-//! The settings of transactions in the cluster state (docs/internals/transactions.md).
+//! The settings of transactions in the cluster state.
+//!
+//! Transactions are permitted only once every member has the settings on disk, so a node always knows whether its
+//! snapshot needs the snapshot register. Below format 11, nodes follow the *released protocol*: attempts begin first,
+//! all locks are exclusive, a younger transaction aborts instead of waiting, and each commit first reads the snapshot
+//! register.
 
 use super::{DecidedState, PropertySet};
 

@@ -1,5 +1,5 @@
 //! The envelope: a payload that wraps a register's value together with the locks of transactions or a snapshot's
-//! before-image (docs/internals/transactions.md). A row without either has no envelope.
+//! before-image. A row without either has no envelope.
 
 use super::{Item, Payload, decode};
 use bytes::{Buf, Bytes};

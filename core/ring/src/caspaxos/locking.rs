@@ -1,4 +1,11 @@
 //! A register's part in two-phase commit: taking a lock, and applying or discarding its intent.
+//!
+//! An operation that writes leaves an *intent*. One that changes nothing joins the key's *sharers*, which exclude
+//! writes but not each other. Checks take locks because with validation alone, reads would have to wait for intents.
+//! Single-key writes and expiry wait for a lock too, or the apply would overwrite them.
+//!
+//! A lock changes neither the value's token nor its expiry time. Locking a key without a row leaves a *placeholder*: a
+//! tombstone with the token 0, which reads and feeds treat as no row.
 
 use super::{
     Alteration, Effect, Proposal,

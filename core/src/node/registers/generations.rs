@@ -1,5 +1,14 @@
-//! Moves transactions to the current protocol, and their records to the highest replication factor
-//! (docs/internals/transactions.md).
+//! Moves transactions to the current protocol, and their records to the highest replication factor.
+//!
+//! A key can't change its factor, so a higher one starts a *generation* of records and markers with keys of its own.
+//! That takes three entries in the cluster state, and every member must have each on disk before the next:
+//!
+//! 1. *Announced:* snapshots claim the new markers too, and a request with an idempotency key also reads its new
+//!    record.
+//! 2. *Current:* requests use the new generation, and one with an idempotency key also reads its old record.
+//! 3. *Retired,* once all old records have outlived the promise of their idempotency keys: requests ignore them.
+//!
+//! So an idempotency key commits once across generations, as `xtask/models/src/generations.rs` checks.
 
 use crate::{
     consensus::{FORMAT_OF_DELIVERY, TransactionSettings},

@@ -1,4 +1,4 @@
-//! Transactions on simulated clusters (docs/internals/transactions.md).
+//! Transactions on simulated clusters (docs/internals/consensus.md).
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

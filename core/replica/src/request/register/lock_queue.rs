@@ -1,7 +1,12 @@
-//! The operations that wait for a key's locks, at the key's coordinator (docs/internals/transactions.md).
+//! The operations that wait for a key's locks, at the key's coordinator.
 //!
 //! They join every round of their key. One task for each queue answers those that have waited too long, and frees the
 //! key from holders that are dead, or younger than a waiter. All of this is in memory, and safety depends on none of it.
+//!
+//! A waiter *wounds* each younger holder, even a compatible one, by aborting its pending record. That rules out
+//! deadlock. The oldest waiter is served first, and checks do not overtake a waiting writer, so neither starves.
+//! Younger writers also wait for a *turn*, or quick ones would starve a slow function. Clock skew affects only
+//! fairness. `xtask/models/src/queues.rs` checks these rules.
 
 use super::{Target, coordinator};
 use crate::{
