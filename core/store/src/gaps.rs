@@ -1,8 +1,9 @@
 //! Lost ranges (gaps): positions whose rows were lost with a data file, or a part of it, and have not yet been rebuilt.
 //!
-//! An absent row in a lost range is unknown, never "not found" (docs/internals/replication.md). Rows that are present are valid.
-//! Each data file persists a bitmap with one bit for each of 128 equal parts of its range. Parts are rebuilt and
-//! cleared one at a time, so a rebuild resumes after a restart.
+//! An absent row in a lost range is unknown, never "not found": otherwise this replica and one that has missed a write would
+//! form a read quorum that denies the write. Rows that are present are valid. Each data file persists a bitmap with one bit
+//! for each of 128 equal parts of its range. Parts are rebuilt and cleared one at a time, so a rebuild resumes after a
+//! restart.
 //!
 //! A salvaged file also records exactly which keys it has lost. Replicas that have lost different rows of one part can
 //! then prove that together they have all of it.

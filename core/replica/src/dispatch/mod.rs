@@ -246,8 +246,9 @@ impl Shared {
         }
     }
 
-    /// Takes the node out of service. From now on no request in flight is answered as successful, because the cluster
-    /// may continue without this node (docs/internals/replication.md).
+    /// Takes the node out of service. From now on no request in flight is answered as successful, because the cluster may
+    /// continue without this node. A removed node that resumes would otherwise take the refusals of the members for failures,
+    /// and acknowledge a write as the only node left.
     pub fn withdraw(&self) {
         self.lifecycle.has_withdrawn.store(true, Ordering::Relaxed);
     }

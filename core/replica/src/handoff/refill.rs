@@ -8,8 +8,8 @@
 //!
 //! Rows that this node held as a fallback are lost, as with a lost disk (docs/internals/protocols.md, fault model).
 //!
-//! Single corrupt rows are repaired in the same way. Whichever replica arrives first, the row counts as complete only
-//! after every other owner has been queried.
+//! Single corrupt rows are repaired in the same way. Whichever replica arrives first, the row counts as complete only after
+//! every other owner has been queried, because the first may be a newer write that has never seen the corrupt one.
 
 mod evidence;
 pub mod slice;

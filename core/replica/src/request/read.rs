@@ -1,5 +1,6 @@
-//! Quorum reads: fetch the item from the best replica, and digests from enough others to reach R. More replicas are
-//! asked only if one fails, is slow or disagrees (docs/internals/replication.md). Read repair follows the reply to the client.
+//! Quorum reads: fetch the item from the best replica, and digests from enough others to reach R. More replicas are asked
+//! only if one fails, is slow or disagrees. Items that differ are merged before the reply to the client, and read repair
+//! follows it.
 //!
 //! An owner's response reports which writes it may lack ([`consult`]). A fallback can't prove that a key is absent, so
 //! the read waits for an owner until it responds or is marked down.

@@ -2,9 +2,10 @@
 //! parallel with the local commit. Only durable acknowledgements count, unless DW is less than W. Then each replica
 //! acknowledges twice: in memory, and on disk.
 //!
-//! If a slot's owner is down, refuses, disconnects or is slow, a fallback takes the write and stores a hint
-//! (docs/internals/replication.md). This continues after the reply to the client, until every slot has the write or a hint on
-//! disk, whatever durability the client asked for.
+//! If a slot's owner is down, refuses, disconnects or is slow, a fallback takes the write and stores a hint. This continues
+//! after the reply to the client, until every slot has the write or a hint on disk, whatever durability the client asked for.
+//! Otherwise an owner that hangs unnoticed while the others meet the quorum would never be sent the write. A strict write
+//! leaves no hints, and relies on read repair and anti-entropy instead.
 //!
 //! A [`QuorumWrite`] holds all state of one write, and takes it through three steps:
 //!

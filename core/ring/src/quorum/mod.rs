@@ -1,11 +1,13 @@
 //! Quorum counting: whether the responses so far meet N, R, W, PR, PW and DW, whether they still can, and which replica
 //! to try next.
 //!
-//! A [`Tally`] counts an operation's responses over the slots of one [`ActiveList`], and a [`ReadTally`] adds the rules
-//! for reads. Both are pure: the coordinator sends the replica requests (asks) that they list, and reports the
-//! responses. The rules are those of docs/internals/replication.md and stale-owners.md:
+//! A [`Tally`] counts an operation's responses over the slots of one [`ActiveList`], and a [`ReadTally`] adds the rules for
+//! reads. Both are pure: the coordinator sends the replica requests (asks) that they list, and reports the responses. The
+//! rules are:
 //!
 //! * A slot counts once, and only when its whole write set is covered, at the newest known `ver`.
+//! * R, W and DW need as many distinct nodes as slots, or all available nodes if those are fewer. Otherwise an owner that is
+//!   also the fallback for another slot would satisfy W = 2 with one disk, although a second node is up.
 //! * A fallback never counts as an owner.
 //! * A write that is only in memory counts if the operation allows it, but never as durable, as an owner or as a node.
 //! * A moving slot contributes the distinct nodes of whichever side has fewer, because only one side will remain.

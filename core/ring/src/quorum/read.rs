@@ -1,5 +1,9 @@
-//! Read quorums: when a read is found, not found, or failed (riak_kv_get_core, with docs/internals/replication.md and
-//! stale-owners.md).
+//! Read quorums: when a read is found, not found, or failed (riak_kv_get_core).
+//!
+//! Unlike in Riak, a fallback's "not found" does not count, since a fallback has none of the earlier data. With two owners
+//! down and the third a little slow, two fallbacks would otherwise deny a key that exists. `Absence` says when the "not
+//! found" of an owner counts. If all owners may lack writes, the read returns an item that one of them has, and otherwise
+//! fails.
 
 use super::{Achieved, Ask, AskId, AskState, Quorum, Tally, Unmet, Verdict};
 use crate::ring::ActiveList;

@@ -474,7 +474,7 @@ fn slots_without_a_reader_do_not_end_a_basic_quorum_read_early() {
     assert_eq!(tally.verdict(), ReadVerdict::Found(Achieved { slots: 1, owners: 1, nodes: 1 }));
 }
 
-/// A naive reference model of the rules in docs/internals/replication.md, over sets.
+/// A naive reference model of the rules in `mod.rs`, over sets.
 mod reference {
     use super::*;
 

@@ -4,8 +4,7 @@
 //! committed [`Placement`] assigns an occupant to each. [`claim()`] computes a placement from the members.
 //! [`PreferenceList`] combines a partition's slots with the failure detector's view to select the nodes for a request.
 //!
-//! All functions are pure: the same arguments give the same result on every node (docs/internals/replication.md,
-//! membership.md, hinted-handoff.md).
+//! All functions are pure: the same arguments give the same result on every node.
 
 mod arcs;
 mod claim;

@@ -1,9 +1,9 @@
 //! Preference lists [Dynamo §4.3]: the owners of a partition in slot order, followed by the fallbacks for those that
 //! are down.
 //!
-//! A [`PreferenceList`] is built once per partition and `ver`. An [`ActiveList`] applies the failure detector's current
-//! view to it. Each node appears once, with all slots that it serves, so one message per node suffices
-//! (docs/internals/replication.md). Unless the list is strict, every slot is served as long as any node is up.
+//! A [`PreferenceList`] is built once per partition and `ver`. An [`ActiveList`] applies the failure detector's current view
+//! to it. Each node appears once, with all slots that it serves, so one message per node suffices. Unless the list is strict,
+//! every slot is served as long as any node is up.
 //!
 //! Fallbacks are ordered as in docs/internals/hinted-handoff.md: zones without a live occupant first, then by rendezvous hashing.
 //! Coordinators that agree on which nodes are up thus choose the same fallback.

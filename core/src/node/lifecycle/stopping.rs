@@ -1,7 +1,13 @@
-//! The steps of a graceful stop that keep other nodes' requests from failing (docs/internals/replication.md).
+//! The steps of a graceful stop that keep other nodes' requests from failing.
 //!
 //! A node that simply closed its connections would leave the outcome of forwarded writes unknown, and its peers would
 //! wait for it until their failure detectors had marked it down. Each step has a timeout, so no peer can prevent a stop.
+//!
+//! 1. The node announces that it avoids coordination, and waits for the members' acknowledgements.
+//! 2. It refuses forwarded operations as not run, so their senders try the next owner. It finishes the updates, Paxos rounds
+//!    and transactions that it has accepted, and delivers its hints. Meanwhile it still serves as a replica.
+//! 3. It refuses all requests for data, and announces that it has no services, so its peers mark it down. Each peer then
+//!    confirms that it has no request in flight to the node, since a delayed write would be lost with the connection.
 
 use crate::{node::Node, reply::Outcome};
 use futures_util::future::join_all;

@@ -1,8 +1,8 @@
 //! The fast path of a quorum read, for a partition whose owners are distinct, up and not moving.
 //!
-//! It sends the requests that a [`Reading`] would send, and accepts one outcome: R owners hold the same item, and no
-//! hint holder needs to be consulted. After anything else, a `Reading` takes over the requests and their responses.
-//! So the rules for absent, stale, slow and failed replicas stay in one place (docs/internals/replication.md).
+//! It sends the requests that a [`Reading`] would send, and accepts one outcome: R owners hold the same item, and no hint
+//! holder needs to be consulted. After anything else, a `Reading` takes over the requests and their responses. So the rules
+//! for absent, stale, slow and failed replicas stay in one place.
 
 use super::{
     Incoming, RawFound, ReadAllowance, ReadSpec, Reading, ReplicaRequest, hedge::PROBE_EVERY, rank_of,

@@ -1,4 +1,4 @@
-//! Read repair: sends the merged item to the owners that a read found stale (docs/internals/replication.md).
+//! Read repair: sends the merged item to the owners that a read found stale.
 //!
 //! It runs in the background, after the client has its answer. It first waits for late replies and fetches any version
 //! that the read has not merged. Repair writes have a budget, and are not retried: anti-entropy catches the rest.

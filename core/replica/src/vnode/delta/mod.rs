@@ -1,7 +1,12 @@
 //! Delta replication \[Delta\]: a small change of a large item is sent and stored as a difference.
 //!
 //! Invariant: a replica applies deltas only if the result is that of merging the coordinator's whole item. Otherwise it
-//! refuses, and the coordinator sends the item (docs/internals/replication.md).
+//! refuses, and the coordinator sends the item. A replica that has missed a write and applied the delta of a later one would
+//! claim the missed write in its version vector, and the next merge would remove that write everywhere.
+//!
+//! The coordinator sends the recent deltas of its `journal` with the new one, each with the digest of the version before it.
+//! The replica finds the latest of these versions that it *contains*, which means that merging it would change nothing, and
+//! applies the deltas from there. Hints, repairs, transfers and writes over links always carry whole items.
 
 pub(crate) mod interval;
 pub(super) mod journal;

@@ -5,8 +5,8 @@
 //! 1. No partition uses a node or a zone twice while others are available.
 //! 2. Every member has its share by capacity, to within one slot, of slot 0, of slots 0–1, and so on. Buckets of every
 //!    `n_val` are thus balanced.
-//! 3. Few slots move. A remaining occupant keeps its slot number: a claim replaces occupants and does not permute them
-//!    (docs/internals/replication.md).
+//! 3. Few slots move. A remaining occupant keeps its slot number: a claim replaces occupants and does not permute them. If
+//!    the occupants of slots 0 and 2 swapped, reads of keys with one replica would go to a node that lacks them.
 //!
 //! Slots are filled one number at a time: [`shares`] computes how many of slots 0 … `j` each member should have, and
 //! [`layer`] assigns slot `j` of all partitions at the least cost. Because of the first goal, a zone with little
