@@ -1,6 +1,6 @@
 //! Replication factor changes: adds or removes replicas of existing keys after an `n_val` has changed.
 //!
-//! Core moves the replicas, by the records of `rondel-buckets` (docs/internals/replica-moves.md).
+//! Core moves the replicas, by the records of `rondel-buckets`.
 //!
 //! After a decrease has ended, one node removes the surplus replicas, and records that in the properties. It waits until all
 //! members have been up for a while, so that no request can still look for them.

@@ -1,4 +1,11 @@
-//! The quorums of a bucket whose replicas are following a change of `n_val` (docs/internals/replica-moves.md).
+//! The quorums of a bucket whose replicas are following a change of `n_val`.
+//!
+//! Reads use the former N, so they never count an owner that has yet to get the key. Writes go to the greatest N since the
+//! move began, and meet their quorum for each N in between. Each N has the first slots of every greater one, so one count
+//! suffices: 3 of 3 between 1 and 3, and 4 of 5 between 3 and 5.
+//!
+//! While a key may have replicas beyond the slots that reads use, a read needs an owner. A former owner could otherwise serve
+//! as a fallback, and return its old value.
 
 use super::Props;
 use rondel_core::request::Need;

@@ -1,5 +1,4 @@
-//! The record of a change of `n_val` in a property set, from the change until core has moved the replicas
-//! (docs/internals/replica-moves.md).
+//! The record of a change of `n_val` in a property set, from the change until core has moved the replicas.
 
 use super::{Buckets, CommittedProps, Kind, N_VAL, Name, Types, replicas::RAISABLE_REPLICAS_MIN};
 use crate::props::n_val_move::NValMove;

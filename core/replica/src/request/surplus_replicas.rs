@@ -1,7 +1,10 @@
-//! Lowering a key's replication factor, and removing its surplus replicas (docs/internals/replica-moves.md).
+//! Lowering a key's replication factor, and removing its surplus replicas.
 //!
 //! Every row records its N. All owners record the smaller N together. Those that no longer have a slot for the key then
 //! hand off and remove their row like any stray replica (`handoff::hinted::strays`).
+//!
+//! No request may still look for a surplus replica. So the move must have ended, and all members must have been up for twice
+//! the longest deadline.
 
 use super::Plan;
 use crate::{

@@ -1,8 +1,21 @@
-//! Replica moves: brings the replicas of existing keys in line with a changed replication factor
-//! (docs/internals/replica-moves.md).
+//! Replica moves: brings the replicas of existing keys in line with a changed replication factor.
 //!
 //! The application records each change in its property sets, and adapts its quorums meanwhile. The members then run an
 //! [`attempt`] together, whose steps are those of the [`mover`].
+//!
+//! Each member records its progress in the cluster state, and begins a step once all have finished the one before:
+//!
+//! 1. It confirms the attempt. A member that was cut off could otherwise write to the former slots alone, after the copy.
+//! 2. It waits until earlier requests have ended, and the hints from an absence have arrived.
+//! 3. It raises the N in its rows, tombstones and hints, or else the hash trees of the further slots would omit them.
+//! 4. It completes an anti-entropy comparison with every other owner.
+//! 5. The leader switches reads to the new N, unless the factor has changed again meanwhile.
+//! 6. All members confirm a further attempt, so none still reads the former slots. The leader then ends the move.
+//!
+//! An attempt is void if the members or the owners change, or if its leader restarts. Release 0.1.6 uses only the new N, so
+//! no move runs while a member has that release. Steps 1 to 5 run as a repair after the upgrade.
+//!
+//! The model in `xtask/models/src/replica_moves.rs` fails without any one of these rules.
 
 mod attempt;
 mod mover;

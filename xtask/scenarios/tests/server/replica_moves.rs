@@ -1,4 +1,4 @@
-//! Changes of `n_val` in buckets with data (docs/internals/replica-moves.md).
+//! Changes of `n_val` in buckets with data.
 
 use rondel_core::{
     consensus::Wish,
