@@ -1,4 +1,4 @@
-//! Writes whose coordinator has failed before the failure detector knows (docs/internals/routing.md).
+//! Writes whose coordinator has failed before the failure detector knows.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

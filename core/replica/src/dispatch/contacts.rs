@@ -1,4 +1,4 @@
-//! The [`Contact`] with each peer that a request has had to probe (docs/internals/routing.md).
+//! The [`Contact`] with each peer that a request has had to probe.
 
 use super::{MAP_SHARDS, Shared, micros_until};
 use crate::{

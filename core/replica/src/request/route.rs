@@ -1,4 +1,4 @@
-//! The driver of a [`Route`]: sends the attempts of a request that one node must run (docs/internals/routing.md).
+//! The driver of a [`Route`]: sends the attempts of a request that one node must run.
 //!
 //! Updates of rows, operations on registers, commands of vnodes and calls of entities each implement [`Routed`].
 

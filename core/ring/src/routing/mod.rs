@@ -1,12 +1,19 @@
-//! The routing of a request that one node must run: an update of a row, an operation on a register, or a vnode's command
-//! (docs/internals/routing.md).
+//! The routing of a request that one node must run: an update of a row, an operation on a register, or a vnode's command.
 //!
 //! A [`Route`] decides which candidate gets the request, how long to wait for it, and whether another may get it afterwards.
 //! It is pure: its driver sends the attempts, and reports how each has ended. It keeps these invariants:
 //!
 //! * A request that can't be repeated goes to no further node once one may have run it.
-//! * Such a request goes only to a node that has just answered, unless its caller can recover from an unknown outcome.
+//! * Such a request goes only to a node that has just answered, unless its caller can recover from an unknown outcome. An
+//!   increment that is sent to a node which died a second ago could never be resolved. So sparse writes wait for a probe, and
+//!   frequent ones pay nothing.
 //! * Slowness causes a further attempt only if the hedge budget pays for it.
+//!
+//! A request passes over a silent candidate, and waits for it only if no other is left. An exclusive request stays with it.
+//!
+//! Of all updates of rows, only one that is stamped with its arrival leaves a node that falls silent. A node does not notice
+//! a short pause of its own, and would run its attempt after the client's next call: an addition to a set could undo its own
+//! removal. The stamp shows the delay, and makes the node ask whether the sender still waits.
 
 mod contact;
 #[cfg(test)]

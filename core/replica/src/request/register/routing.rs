@@ -1,4 +1,4 @@
-//! The routing of an operation to its register's coordinator (docs/internals/routing.md).
+//! The routing of an operation to its register's coordinator.
 //!
 //! The coordinator is the first owner that is up, answers promptly and is not avoiding coordination. Two coordinators for one key
 //! cost time, but never correctness. An operation goes to a further one only if it is certain not to have run, or is a read.
