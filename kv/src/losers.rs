@@ -1,5 +1,5 @@
-//! Drops the stored siblings that [no reader sees](ObjectView), so that they use no quota, let a deleted key be
-//! collected, and stay gone if their bucket keeps siblings later (docs/internals/version-vectors.md).
+//! Drops the stored siblings that [no reader sees](ObjectView), so that they use no quota, let a deleted key be collected,
+//! and stay gone if their bucket keeps siblings later.
 //!
 //! The write has the object's version vector and no new dot, so the ordinary merge removes the losers from every replica.
 //! It always keeps the newest sibling, so concurrent drops can't empty a row.

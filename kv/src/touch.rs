@@ -1,8 +1,9 @@
 //! Touches: writes that give a value a new expiry time, and must not win against a concurrent put or delete.
 //!
 //! A touched sibling has a new dot and timestamp, so that replication and backups treat it as a write. Readers order it by
-//! the timestamp of the original write, which its request id carries (docs/internals/version-vectors.md). An update that
-//! keeps the expiry time says so in its request id too, and a concurrent touch then applies to the updated value.
+//! the timestamp of the original write, which its request id carries. Otherwise a touch would bring back a session that
+//! another node has just deleted. An update that keeps the expiry time says so in its request id too, and a concurrent touch
+//! then applies to the updated value. Otherwise the update would write the old expiry time back.
 
 #[cfg(test)]
 mod model;

@@ -1,5 +1,5 @@
 //! Which of an object's stored siblings are live. Every reader decides that here: gets, indexes, scans, search, feeds,
-//! restores and garbage collection (docs/internals/version-vectors.md).
+//! restores and garbage collection.
 //!
 //! A merge goes by dots alone, so a row can hold siblings that have lost. A sibling is hidden if
 //! * it is an attempt that came after the [fence](crate::fence) of its call;

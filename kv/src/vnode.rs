@@ -3,6 +3,10 @@
 //! With `allow_mult`, a put supersedes only the siblings that its context covers, siblings with equal content if the
 //! client supplied a request id, and tombstones if it has no context. Its dot is new, and its timestamp is later than
 //! any that the client has seen. A put that later writes have overtaken supersedes none of them. A refused put changes nothing.
+//!
+//! If a put superseded only what its context covers, a client that repeats one write would fill the object, and a key that is
+//! deleted and rewritten would keep an empty sibling. A put with a context keeps the tombstones that it does not cover, so
+//! that its client learns of a delete that followed its read.
 
 use crate::{
     backup::Whole,

@@ -56,7 +56,7 @@ identifier! {
     Hlc(u64), "{:016x}"
 }
 
-/// The issuer of dots: a store's incarnation, and a number for each row that is new to it (docs/internals/version-vectors.md).
+/// The issuer of dots: a store's incarnation, and a number for each row that is new to it.
 #[wire(crate = crate)]
 #[derive(Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[rkyv(derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash))]

@@ -1,10 +1,10 @@
-//! Version vector pruning: removes old causal history from items that are written too often for tombstone garbage
-//! collection ever to reach them (docs/internals/version-vectors.md).
+//! Version vector pruning: removes old causal history from items that are written too often for tombstone garbage collection
+//! ever to reach them.
 //!
-//! Each restart of a coordinator leaves an entry in the version vectors of the keys that it wrote before. Such an entry
-//! can be removed once no node has an older replica. The owner of the first slot asks all members whether they have
-//! exactly this entry. After the grace period it asks twice more, with the same pause in between as for tombstones, and
-//! then tells the owners to prune.
+//! Each restart of a coordinator leaves an entry in the version vectors of the keys that it wrote before. Such an entry can
+//! be removed once no node has an older replica, whose superseded values would otherwise return as siblings. The owner of the
+//! first slot asks all members whether they have exactly this entry. After the grace period it asks twice more, with the same
+//! pause in between as for tombstones, and then tells the owners to prune.
 //!
 //! Folding uses the same rounds, and adds proposals that need only one (docs/internals/crdts.md).
 //!

@@ -110,7 +110,7 @@ pub struct Row {
     pub tag: RowTag,
     /// The n_val of the row's bucket when it was written.
     pub n_val: u8,
-    /// The actor under which this store issues dots for the row; never sent (docs/internals/version-vectors.md).
+    /// The actor under which this store issues dots for the row; never sent.
     pub mine: Option<Actor>,
     /// The content of the row.
     pub body: Body,

@@ -3,9 +3,9 @@
 //! Each actor has its own part, with its totals of increments and decrements. Only that actor changes the part, and
 //! both totals only grow, so a merge takes the maximum. Invariant: there is one part per actor, sorted by actor.
 //!
-//! An actor is an incarnation and a row's birth (docs/internals/version-vectors.md), not a node. A replica that loses its row
-//! therefore starts a new part instead of reusing totals that other replicas hold. Parts are never combined, so a
-//! counter grows by 32 bytes whenever a node that updates it restarts.
+//! An actor is an incarnation and a row's birth, not a node. A replica that loses its row therefore starts a new part instead
+//! of reusing totals that other replicas hold. Parts are never combined, so a counter grows by 32 bytes whenever a node that
+//! updates it restarts.
 //!
 //! Source: the PN-counter [CRDT §3.1.3]; Riak's `riak_dt_pncounter`, which has a part for each vnode.
 

@@ -1,5 +1,5 @@
 //! Version vector pruning for CRDTs. Each node restart adds an actor to the version vectors of the keys that the node
-//! updates. Core decides when an entry is no longer needed (docs/internals/version-vectors.md).
+//! updates. Core decides when an entry is no longer needed.
 
 use super::{ArchivedFact, ArchivedFacts, Fact, Facts, Removed};
 use rondel_core::{

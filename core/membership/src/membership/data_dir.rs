@@ -5,8 +5,9 @@
 //! breaks promises that other nodes rely on. The store id identifies an owner or voter, so it must not outlive the
 //! rows: [`DataDir::check_store`] ties the store's files to the directory by a marker row.
 //!
-//! Each open persists a new boot number. It also generates a start nonce and an incarnation, which are kept only in
-//! memory (docs/internals/version-vectors.md).
+//! Each open persists a new boot number. It also generates a start nonce and an incarnation, which are kept only in memory. A
+//! node goes out of service if a member has seen it with an equal or higher boot number and another nonce. It then runs on a
+//! cloned or rolled-back directory, and could serve old data as new.
 
 mod error;
 mod verify;

@@ -6,10 +6,9 @@
 //! the digest. One round per second with a random member ([`Gossip::partners`]) spreads a change to n members in about
 //! log n seconds.
 //!
-//! Only a node itself changes and versions its facts, and a higher boot number wins over any version of a lower one.
-//! What a node knows of another therefore never regresses. Two clones of one node appear as one boot number with two
-//! nonces. Neither replaces the other: each node that notices reports an [`Event::Clash`], and both clones learn of
-//! each other (docs/internals/version-vectors.md).
+//! Only a node itself changes and versions its facts, and a higher boot number wins over any version of a lower one. What a
+//! node knows of another therefore never regresses. Two clones of one node appear as one boot number with two nonces. Neither
+//! replaces the other: each node that notices reports an [`Event::Clash`], and both clones learn of each other.
 //!
 //! A version also encodes the batch count of the node's store ([`Gossip::set_own_at`]), for rollback detection. This
 //! machine forgets a run as soon as it hears of a later one, so a restarted node listens first, and the driver keeps

@@ -33,7 +33,7 @@ use std::{
 /// The bits of a birth from here on count how often a vnode has [renewed](DotSource::renew) its actor.
 const RENEWAL: u64 = 1 << 48;
 
-/// The in-memory counter of a store's incarnation, which supplies births and dots (docs/internals/version-vectors.md).
+/// The in-memory counter of a store's incarnation, which supplies births and dots.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct DotSource {

@@ -1,9 +1,13 @@
 //! Dot generation: choosing the actor so that dots stay unique even after a store loses data.
 //!
-//! A row carries `mine`, the actor under which this store issues dots for it. `mine` is local: it is never sent, is not
-//! part of the digest, and is deleted with its row. A store that has lost a row therefore issues under a new birth, and
-//! a reopened store under a new incarnation. In neither case does the new dot cover the lost writes
-//! (docs/internals/version-vectors.md). The model in `model.rs` loses writes if any of these rules is disabled.
+//! A row carries `mine`, the actor under which this store issues dots for it. `mine` is local: it is never sent, is not part
+//! of the digest, and is deleted with its row. A store that has lost a row therefore issues under a new birth, and a reopened
+//! store under a new incarnation. In neither case does the new dot cover the lost writes.
+//!
+//! Without the birth, a fallback that has handed off a write and deleted its row would cover that write with its next one,
+//! and all owners would drop it. Without the incarnation, so would a coordinator that lost power before its own disk had an
+//! acknowledged write. The incarnation is random and exists only in memory, since a restored or cloned disk would repeat a
+//! stored one. The model in `model.rs` loses writes if any of these rules is disabled.
 
 use super::Entries;
 use rondel_proto::id::{Actor, Dot, Incarnation};

@@ -1,9 +1,9 @@
 //! Causality tracking with dotted version vectors: dots, version vectors and siblings.
 //!
-//! An entry `(actor, n)` of a [`VersionVector`] states that the replica contains or has superseded every write of that
-//! actor to this key, up to `n`. This module keeps that true across lost rows, crashes and rolled-back disks
-//! (docs/internals/version-vectors.md). A merge of [`Siblings`] drops a sibling only if a replica has superseded it. [`next_dot`]
-//! issues dots that no vector covers yet, even after the store has lost data.
+//! An entry `(actor, n)` of a [`VersionVector`] states that the replica contains or has superseded every write of that actor
+//! to this key, up to `n`. A merge drops a value whose dot the other replica covers but lacks, so one false entry deletes an
+//! acknowledged write. This module keeps the entries true across lost rows, crashes and rolled-back disks. [`Siblings`] has
+//! the merge, and [`next_dot`] issues dots that no vector covers yet, even after the store has lost data.
 //!
 //! All functions are pure: the store's counter, its incarnation and the time are arguments. \[DVV\]
 

@@ -1,4 +1,4 @@
-//! A randomised model of the causality rules: the replicas of one key under faults (docs/internals/version-vectors.md).
+//! A randomised model of the causality rules: the replicas of one key under faults.
 //!
 //! Three owners and two fallbacks each have a log of rows, of which a crash keeps a prefix. The model covers
 //! replication, hinted handoff, ownership handoff, anti-entropy, corrupt rows, and wiped or rolled-back disks. Its

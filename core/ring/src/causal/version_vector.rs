@@ -157,7 +157,8 @@ impl VersionVector {
         }
     }
 
-    /// Removes an actor. This is safe only under the conditions for version vector pruning (docs/internals/version-vectors.md).
+    /// Removes an actor. This is safe only once no node has an older replica, whose superseded writes would return as
+    /// siblings.
     pub fn remove(&mut self, actor: Actor) {
         self.entries.retain(|entry| entry.0 != actor);
     }

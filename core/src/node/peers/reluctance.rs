@@ -1,4 +1,4 @@
-//! Avoiding coordination: when a node leaves writes to another owner (docs/internals/version-vectors.md).
+//! Avoiding coordination: when a node leaves writes to another owner.
 //!
 //! Each restart adds an actor to the version vector of every key that the node coordinates, so a node that restarts
 //! often waits until it has been up for a while. A node with clock skew stamps wrongly if it restarts without a

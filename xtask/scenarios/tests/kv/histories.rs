@@ -1,5 +1,4 @@
-//! Version vector pruning: when a frequently written key may drop the actors of restarted nodes
-//! (docs/internals/version-vectors.md).
+//! Version vector pruning: when a frequently written key may drop the actors of restarted nodes.
 
 use crate::kv::harness::{Nodes, alone_texts, bucket, insist, read, with_all};
 use rondel_core::{node::NodeConfig, ring::position_of, testing::Shape};
