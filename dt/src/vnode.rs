@@ -1,8 +1,7 @@
 //! The CRDT vnode: it coordinates updates and serves listings for one partition. Core handles reads.
 //!
-//! Increments are not idempotent, and rows record no request ids: after a coordinator is lost, a retry must not be
-//! reported as done while only some replicas have the update. Core answers a retry from the coordinator's memory, or
-//! with "unknown" (docs/internals/retries.md).
+//! Increments are not idempotent, and rows record no request ids: after a coordinator is lost, a retry must not be reported
+//! as done while only some replicas have the update. Core answers a retry from the coordinator's memory, or with "unknown".
 
 use crate::{
     command::{

@@ -1,4 +1,4 @@
-//! Detects that the whole process has stood still, as a paused virtual machine does (docs/internals/retries.md).
+//! Detects that the whole process has stood still, as a paused virtual machine does.
 //!
 //! Whatever waited in the node's sockets during a stall may be old, so that its sender has given up on it. A stall is a gap
 //! between two heartbeats. In production a thread of its own adds heartbeats, so a busy runtime is no stall.

@@ -1,9 +1,16 @@
-//! The origin of a client's request: its connection, its time of arrival, and which attempt of a call it is
-//! (docs/internals/retries.md).
+//! The origin of a client's request: its connection, its time of arrival, and which attempt of a call it is.
 //!
 //! A client repeats a request that gets no answer, and then goes on. If the first attempt ran later, it would undo the
 //! client's later writes. So a listener runs each request in the [scope](RequestOrigin::scope) of its origin, and core starts
 //! no write for a request that may have been abandoned. The origin is task-local, so the layers in between need not pass it on.
+//!
+//! A request counts as abandoned if it may have waited across a stall of this node, or if its client has gone. Core checks
+//! that before it forwards the write, in the lane, in every Paxos round, and before a transaction commits. Replication is
+//! never refused.
+//!
+//! A request that a proxy holds back arrives as a new one, and only the fence of a later attempt stops it. So it can still
+//! undo a later write if its client does not number its attempts, or if the key has no room for the fence. And after a lost
+//! reply, a put or a delete can take effect twice within its call. Only a record of every first attempt could prevent that.
 
 use crate::env::{Env, STALL_MIN, StallDetector, StallPeriod};
 use rondel_proto::id::{Hlc, RequestId};

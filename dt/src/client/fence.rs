@@ -1,7 +1,9 @@
-//! The fences of CRDTs, which keep a late attempt of a delete from removing later updates (docs/internals/retries.md).
+//! The fences of CRDTs, which keep a late attempt of a delete from removing later updates.
 //!
 //! A delete without a context removes what its read finds. So a retry that has succeeded adds an entry to the value's
 //! version vector, whose actor stands for the call. An attempt that finds this entry removes nothing.
+//!
+//! A CRDT has no timestamps, so nothing else stops a late delete that no stall or disconnect has revealed.
 
 use super::Client;
 use crate::{command::MergeBackup, context::Context, facts::Facts, key::Key};

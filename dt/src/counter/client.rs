@@ -1,7 +1,7 @@
 //! The client of the deprecated counter table.
 //!
-//! Increments are not idempotent, so after an error the caller must know whether one was applied. [`CountError`]
-//! reports "not counted" only if that is certain, and "unknown" otherwise (docs/internals/retries.md).
+//! Increments are not idempotent, so after an error the caller must know whether one was applied. [`CountError`] reports "not
+//! counted" only if that is certain, and "unknown" otherwise.
 
 use super::{Counter, Decrement, Increment, Value};
 use rondel_core::{

@@ -1,9 +1,12 @@
-//! The fences of objects, which keep the late attempts of a finished call from undoing later calls (docs/internals/retries.md).
+//! The fences of objects, which keep the late attempts of a finished call from undoing later calls.
 //!
 //! A numbered retry that has succeeded adds an entry to the object's version vector. The actor stands for the call, and the
 //! counter holds the timestamp of its write. So merges and contexts carry fences, and the stored format does not change.
 //! A coordinator that knows the fence skips the call's other attempts. If a stale one writes such an attempt,
 //! [readers ignore it](crate::view).
+//!
+//! Timestamps alone can't stop an attempt that a proxy has held back, since it arrives as the newest write. A fence stops it
+//! if the later call has read the key, with overlapping quorums.
 
 #[cfg(test)]
 mod model;

@@ -1,4 +1,4 @@
-//! The updates that this node has refused, so that their retries count as first attempts (docs/internals/retries.md).
+//! The updates that this node has refused, so that their retries count as first attempts.
 //!
 //! After its coordinator has changed, a busy item can't tell whether a retried increment has run, and refuses it. But that is
 //! also when nodes answer with status 503 or throttle, and clients rely on retries.

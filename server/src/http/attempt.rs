@@ -1,4 +1,8 @@
 //! The headers with which a client names its call and numbers the attempts: Rondel's, and those of Amazon's SDKs.
+//!
+//! Some SDKs send neither an id nor a number, so each of their attempts counts as a new call: JavaScript 2, Go 1, the AWS CLI
+//! 2 before June 2026, and boto3 before 2022. Ruby's sends no number in the retry mode `legacy`, and otherwise counts from 0
+//! in releases before 3.248.
 
 use super::{object::REQUEST_ID, refusal::Refusal};
 use crate::riak_json::batch::parse_request_id;

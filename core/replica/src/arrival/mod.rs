@@ -1,9 +1,17 @@
-//! The timestamp of a write that may run more than once, or late (docs/internals/retries.md).
+//! The timestamp of a write that may run more than once, or late.
 //!
 //! Such a write is stamped with the time at which the first node received it, on any coordinator and at any time. So a late
 //! copy is older than the writes that have followed its call. The write must still exceed those that have preceded it, and
 //! clocks differ. A coordinator that holds a later timestamp can't tell the two apart, so it asks the first node, which knows
 //! how long the request has waited and whether it still does.
+//!
+//! If the request has waited for longer than a client's least patience, and the later timestamp lies within the rest of that
+//! wait, the write keeps its own. Otherwise the first node raises it, or else a put that directly follows one through a node
+//! with a fast clock would be lost. A forwarded copy whose call has ended gets no answer, and writes nothing.
+//!
+//! This has two limits. A put without a context that waits for over 500 ms can lose to an earlier put whose clock was that
+//! far ahead. And once a wrong clock has stamped a key in the future, only a stall, a disconnect or a fence stops a late
+//! attempt.
 
 #[cfg(test)]
 mod model;

@@ -1,5 +1,4 @@
-//! What a forwarded write says about its sender, and the refusals that ask the sender whether it still waits
-//! (docs/internals/retries.md).
+//! What a forwarded write says about its sender, and the refusals that ask the sender whether it still waits.
 //!
 //! A node that resumes from a stall can't know how long a write has been on its way. So each forwarded write names the number
 //! of the receiver's stalls that its sender knows of. The receiver refuses any other number, and replies with the right one.

@@ -2,8 +2,8 @@
 //! fallback. With first-owner coordination, it is the first owner that is up.
 //!
 //! A [`Route`](crate::routing::Route) decides when the next coordinator gets the update, with the same request id. A lost
-//! coordinator is replaced only for idempotent messages. Otherwise it is asked for the outcome as soon as it is reachable
-//! (docs/internals/retries.md). The same process knows the outcome; a restarted one replies that it does not.
+//! coordinator is replaced only for idempotent messages. Otherwise it is asked for the outcome as soon as it is reachable.
+//! The same process knows the outcome; a restarted one replies that it does not.
 //!
 //! An update goes to no further node once its sender may have given up on it.
 

@@ -131,8 +131,8 @@ pub trait State: Send + 'static {
         None
     }
 
-    /// Returns whether the item already contains the write of `request`. On a retry, the coordinator then replicates
-    /// the item again instead of running the message twice (docs/internals/retries.md). The default returns `false`.
+    /// Returns whether the item already contains the write of `request`. On a retry, the coordinator then replicates the item
+    /// again instead of running the message twice. The default returns `false`.
     fn has_request(item: &Msg<Self::Item>, request: RequestId) -> bool {
         let _ = (item, request);
         false

@@ -1,5 +1,9 @@
-//! The annex of a register: the fences and receipts of clients' calls, and the write that has started its time to live
-//! (docs/internals/retries.md). Only a finalized cluster writes it.
+//! The annex of a register: the fences and receipts of clients' calls, and the write that has started its time to live. Only
+//! a finalized cluster writes it.
+//!
+//! A retry leaves a fence, and the register then refuses the earlier attempts of that call in their Paxos rounds. A first
+//! attempt leaves none, so fences cost nothing without failures. A retry that changes nothing needs one too: the retry of a
+//! delete may find the key absent, and its first attempt arrive after the client has created the key again.
 //!
 //! The entries have the shape of stamps, and precede the stamps in [`Item::recent`](super::Item). There they outlast a
 //! delete, and a tombstone stays a row without a payload. A row without entries is the same as in every release.

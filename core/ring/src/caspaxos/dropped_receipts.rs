@@ -1,4 +1,4 @@
-//! The receipts that this process has dropped from busy registers (docs/internals/retries.md).
+//! The receipts that this process has dropped from busy registers.
 //!
 //! A call is entered before its round is chosen. So a call that is absent has had no receipt dropped here, but one that is
 //! present need not have taken effect.

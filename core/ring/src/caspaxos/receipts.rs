@@ -1,6 +1,7 @@
-//! The receipts in a register's annex: which calls have changed it (docs/internals/retries.md).
+//! The receipts in a register's annex: which calls have changed it.
 //!
-//! A busy register drops receipts, so a missing one proves nothing by itself. Two things can show that a recent call has none:
+//! The retry of a call that has a receipt changes nothing. But a busy register drops receipts, so a missing one proves
+//! nothing by itself, and a retried increment could count twice. Two things can show that a recent call has none:
 //!
 //! * The list loses entries only at its front, and has *time marks* among them. If it still has a mark, it has the receipt of
 //!   every call that began after the mark's time.

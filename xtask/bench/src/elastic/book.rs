@@ -58,8 +58,8 @@ pub(super) struct Failure {
 #[derive(Debug, Clone)]
 pub(super) struct Violation {
     pub(super) what: String,
-    /// When a write that reappeared after being replaced was in flight. If a node was lost then, the write may have
-    /// been applied twice (docs/internals/retries.md).
+    /// When a write that reappeared after being replaced was in flight. If a node was lost then, the write may have been
+    /// applied twice.
     pub(super) again: Option<Range<Instant>>,
 }
 

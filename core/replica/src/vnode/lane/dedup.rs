@@ -1,8 +1,10 @@
-//! Request deduplication: a lane remembers the requests that it has coordinated, so a retry does not run twice
-//! (docs/internals/retries.md).
+//! Request deduplication: a lane remembers the requests that it has coordinated, so a retry does not run twice.
 //!
 //! The cache is bounded by age, count and bytes. An evicted request is still recognized from the row if it made the
 //! latest write, but its reply is lost.
+//!
+//! A retry that is recognized still sends the row to all replicas, and waits for its quorum. The first attempt may have
+//! failed with the write on this disk alone.
 
 use super::expiring_cache::Lately;
 use bytes::Bytes;

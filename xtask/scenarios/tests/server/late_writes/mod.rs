@@ -1,4 +1,4 @@
-//! No attempt of a finished call undoes a later call (docs/internals/retries.md).
+//! No attempt of a finished call undoes a later call.
 
 mod fences;
 mod sockets;

@@ -1,7 +1,7 @@
 //! Calls of several attempts. A client gives up a slow attempt, and repeats it through another node while the first runs on.
 //!
 //! Each attempt has the origin that a listener would give it. Some first attempts are held back until the client has gone on.
-//! The ledger takes the whole call for one write, which can't take effect once the call has succeeded (docs/internals/retries.md).
+//! The ledger takes the whole call for one write, which can't take effect once the call has succeeded.
 
 use super::{
     client::{Checked, Client},

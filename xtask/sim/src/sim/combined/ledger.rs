@@ -68,7 +68,7 @@ pub(super) struct Write {
     pub(super) follows: Option<Duration>,
     pub(super) outcome: WriteOutcome,
     /// Whether a client or a node has repeated the write of an ordinary key, or may still do so. One copy can outlive the
-    /// replacement of another (docs/internals/retries.md).
+    /// replacement of another.
     pub(super) may_be_repeated: bool,
 }
 
