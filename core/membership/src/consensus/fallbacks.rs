@@ -1,8 +1,22 @@
-//! Bounded fallback lists in the cluster state (docs/internals/hinted-handoff.md).
+//! Bounded fallback lists in the cluster state.
 //!
 //! A partition *lists* its owners and its fallbacks. Invariant: a member that has a row or a hint of a partition is
 //! listed by it, or is *draining*. A member drains from the entry that takes it off any list until its release, which
 //! it proposes once it holds nothing of a partition that does not list it.
+//!
+//! So hint discovery, coverage queries and garbage collection need ask only these members. Four rules keep the invariant:
+//!
+//! 1. A change of a list raises the partition's `ver`, and a member refuses a query with an older one. Otherwise an owner
+//!    would ask the old list for its hints, and miss those on a new fallback.
+//! 2. All partitions ask a draining member. It may have been down with an old value, and would bring that back after its
+//!    tombstone was collected. One flag for each member costs some queries, but needs only one release.
+//! 3. A lane refuses writes for a partition that does not list its node. Otherwise a coordinator with an old list could leave
+//!    a hint on a released member, which nobody asks again.
+//! 4. A release records the store's raised collection count. An older copy of the data directory must then pass the stale
+//!    replica check, which keeps no row of an unlisted partition.
+//!
+//! Rule 1 needs one informed member. If a node and all reachable members of the old list have missed a change, the node does
+//! not ask the new fallbacks until gossip brings it. `xtask/scenarios/tests/kv/fallbacks.rs` replays rules 2 to 4.
 
 use super::{
     change::refuse,

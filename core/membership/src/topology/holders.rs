@@ -1,4 +1,4 @@
-//! The possible holders of a partition's rows and hints (docs/internals/hinted-handoff.md).
+//! The possible holders of a partition's rows and hints.
 //!
 //! By default they are all members. With bounded fallback lists, they are the partition's owners, its fallbacks, and
 //! the members that are draining.

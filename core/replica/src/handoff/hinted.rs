@@ -1,10 +1,13 @@
-//! Hinted handoff: a hint names a slot, and its item goes to the slot's current occupant (docs/internals/hinted-handoff.md).
+//! Hinted handoff: a hint names a slot, and its item goes to the slot's current occupant.
 //!
-//! A hint is removed only after its item is durable on the slot's whole write set, and only if the hint row still has
-//! the value that was read before the item was. The local replica of the item is removed separately: see [`strays`].
+//! A hint is written in the same commit as its row. It is removed only after its item is durable on the slot's whole write
+//! set, and only if the hint row still has the value that was read before the item was. Every hinted write changes that
+//! value, so a write that arrives during a delivery keeps its hint. Comparing the item instead would not work, since it also
+//! changes for other reasons. A removal need not be durable: a hint that reappears is delivered again. The local replica of
+//! the item is removed separately: see [`strays`].
 //!
-//! Walks over the hints run at startup, when a peer comes up, and periodically while any are left. A walk delivers to
-//! each node independently, in batches: see [`batch`].
+//! Walks over the hints run at startup, when a peer comes up, and periodically while any are left, because a hinted write has
+//! fewer replicas on its owners until then. A walk delivers to each node independently, in batches: see [`batch`].
 
 pub mod batch;
 mod strays;

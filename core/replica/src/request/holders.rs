@@ -1,7 +1,9 @@
-//! The members that a query about hints or writes in flight must reach (docs/internals/hinted-handoff.md).
+//! The members that a query about hints or writes in flight must reach.
 //!
 //! With bounded fallback lists, a query about some partitions goes only to their holders, and names the `ver` of each
 //! partition. A member that knows a newer one refuses, since the partition may have gained a holder that was not asked.
+//!
+//! A node whose own lists may be out of date asks all members: after its start, a stall or an absence, and for a rebuild.
 
 use crate::{
     reply::{Failure, FailureCode},

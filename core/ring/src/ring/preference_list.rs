@@ -5,8 +5,8 @@
 //! to it. Each node appears once, with all slots that it serves, so one message per node suffices. Unless the list is strict,
 //! every slot is served as long as any node is up.
 //!
-//! Fallbacks are ordered as in docs/internals/hinted-handoff.md: zones without a live occupant first, then by rendezvous hashing.
-//! Coordinators that agree on which nodes are up thus choose the same fallback.
+//! Fallbacks in zones without a live occupant come first, and rendezvous hashing orders them further. Coordinators that agree
+//! on which nodes are up thus choose the same fallback.
 
 use super::{Occupant, Partition, PartitionSlots, REPLICAS_MAX, SlotEntry, position::leading_u64};
 use rondel_proto::id::{NodeId, Ver};

@@ -1,5 +1,5 @@
-//! Draining: a member that was taken off a partition's list hands off what it holds of that partition, and then has
-//! itself released (docs/internals/hinted-handoff.md). Until then, all partitions query it.
+//! Draining: a member that was taken off a partition's list hands off what it holds of that partition, and then has itself
+//! released. Until then, all partitions query it.
 
 use crate::{
     consensus::{Change, ChangeId, Release},

@@ -1,4 +1,4 @@
-//! Bounded fallback lists (docs/internals/hinted-handoff.md). Three schedules resurrect a deleted value if one rule is broken.
+//! Bounded fallback lists. Three schedules resurrect a deleted value if one rule is broken.
 
 use crate::kv::harness::{Nodes, bucket, with_all};
 use rondel_core::{
