@@ -1,8 +1,11 @@
-//! Staleness tracking: the writes to its own slots that this node may have missed (docs/internals/stale-owners.md).
+//! Staleness tracking: the writes to its own slots that this node may have missed.
 //!
 //! Only the node itself can know that it may have been absent. It becomes *possibly stale* when it starts,
 //! stalls, hears that a peer marked it down, or sees a member go down or come up. [`MissedWrites`] combines the
 //! [state machines](rondel_ring::missed) that track what follows under one lock.
+//!
+//! Its responses to reads say what it may lack, so that coordinators need not guess. Two owners that hang and resume together
+//! have never seen each other down, and would otherwise deny a write that the third has acknowledged alone.
 
 pub use rondel_ring::missed::{
     discovery::{HintReport, Round},

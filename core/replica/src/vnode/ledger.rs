@@ -1,7 +1,7 @@
 //! Hint accounting for hinted handoff: the number of hints on this node, by target slot.
 //!
-//! A count is exact after each walk over a slot's hints, and an upper bound in between. Other nodes query it to learn
-//! which writes they may have missed (docs/internals/stale-owners.md).
+//! A count is exact after each walk over a slot's hints, and an upper bound in between. Other nodes query it to learn which
+//! writes they may have missed.
 //!
 //! A lane may record a hint under a partition of an earlier ring, even after the split. Such an entry counts for every
 //! partition that it overlaps.

@@ -1,10 +1,13 @@
 //! Pending comparisons: the ranges that anti-entropy must compare, because this node may lack writes that have no hint.
 //!
-//! Hints can be lost. A node that was marked down, or hears of a possible loss of hints, is therefore *uncompared* until
-//! anti-entropy has compared its partitions with all other owners that are up.
+//! Hints can be lost with their holder, and then no member reports them. A node that was marked down, or hears of a possible
+//! loss of hints, is therefore *uncompared* until anti-entropy has compared its partitions with all other owners that are up.
 //!
 //! Writes that a member had in flight when it stopped exist only on the replicas that acknowledged them. Reads find them, since
 //! they ask several owners. Coverage queries treat this node as incomplete until the same comparison has run.
+//!
+//! In a one-way network partition, only one side may notice the failure at first. For a second or two, the other side can
+//! deny keys that were written meanwhile.
 
 use crate::ring::Arcs;
 

@@ -3,6 +3,9 @@
 //! A node that is *possibly stale* asks all members that are up in which ring ranges they hold hints for it. It stops being
 //! possibly stale once all have answered twice. With bounded fallback lists, another member's failure or return concerns only
 //! the partitions that list that member, and only their holders are asked.
+//!
+//! The node asks, because an unsolicited report could be outdated on arrival: its sender may have stored a hint since. A
+//! member answers only if it considers the node up, and therefore sends it all later writes.
 
 use crate::ring::Arcs;
 use rondel_proto::id::NodeId;

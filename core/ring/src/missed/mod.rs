@@ -1,4 +1,4 @@
-//! The state machines that track which writes a node may have missed (docs/internals/stale-owners.md).
+//! The state machines that track which writes a node may have missed.
 //!
 //! * [`discovery`] learns which members hold hints for the node;
 //! * [`comparisons`] has the ranges in which only anti-entropy can find the missed writes;

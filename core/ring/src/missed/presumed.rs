@@ -2,6 +2,13 @@
 //!
 //! While two or more members are down, a write may exist only on them. The node then presumes hints on each of them that has
 //! not reported since its absence, unless gossip says that the member had none for it.
+//!
+//! For example, the rack of two owners fails, and the third owner and a fallback acknowledge a write. Their rack fails too,
+//! and the first one returns. Its owners find no running member with hints, and must still not answer "not found".
+//!
+//! The rule misses a write that one node has acknowledged alone, if only that node is down, and hints that gossip had not
+//! spread when their holder failed. It also has a cost. After a restart of the whole cluster no node remembers any gossip, so
+//! reads of absent keys fail for as long as two members stay down.
 
 use super::discovery::Reports;
 use rondel_proto::id::NodeId;

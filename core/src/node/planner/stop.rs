@@ -88,7 +88,7 @@ impl StopCheck<'_> {
         }
     }
 
-    /// Reads wait for a silent owner unless another is up to date (docs/internals/stale-owners.md).
+    /// Reads wait for a silent owner unless another is up to date.
     fn comparisons(&mut self, partition: Partition, slots: &PartitionSlots) {
         let cluster = self.cluster;
         let mut owners = BTreeSet::from_iter(slots.owners(REPLICAS_DEFAULT.into()).map(|owner| owner.node));

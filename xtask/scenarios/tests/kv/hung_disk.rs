@@ -5,7 +5,7 @@ use rondel_kv::{Content, GetOptions, ListOptions, PutOptions};
 use std::time::Duration;
 
 const DETECTED: Duration = Duration::from_secs(15);
-/// No node knows of the hints that a member has stored just before it fails (docs/internals/stale-owners.md).
+/// No node knows of the hints that a member has stored just before it fails.
 const GOSSIPED: Duration = Duration::from_secs(5);
 const HANG: Duration = Duration::from_secs(40);
 

@@ -1,8 +1,15 @@
-//! Reading from owners that may have missed writes: consulting their hint holders (docs/internals/stale-owners.md).
+//! Reading from owners that may have missed writes: consulting their hint holders.
 //!
 //! An owner's response names the members that hold hints for it in the key's range. Those that are also owners are read
 //! as owners, since they keep their rows. Any other holder deletes its row after delivery, so it must be read before
 //! the owner. A hint delivered between the two reads then appears in the second.
+//!
+//! An owner can't name a holder that it does not reach, as when it has restarted behind a network partition. So the
+//! coordinator also consults the live members that have gossiped hints for that owner, or have just returned.
+//!
+//! A holder that is down hides a write only if it had that write for two owners, or if a second node is down too. Otherwise
+//! another owner has the write, since an acknowledged write is on two nodes. `xtask/scenarios/tests/kv/schedules.rs` replays
+//! both cases.
 
 use super::{Incoming, Reading, ReplicaState, is_of_a_lost_node};
 use crate::{

@@ -1,4 +1,4 @@
-//! Reading from stale owners while one node is silent, and not yet marked down (docs/internals/stale-owners.md).
+//! Reading from stale owners while one node is silent, and not yet marked down.
 //!
 //! A stale owner's response normally counts once the other owners and its hint holders have responded. If only one of these is
 //! silent, the wait adds nothing: an acknowledged write is on a second node, unless the silent one took it alone. An owner that

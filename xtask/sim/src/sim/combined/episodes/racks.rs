@@ -1,7 +1,7 @@
 //! The episode in which two racks fail in turn.
 //!
-//! The rack that returns has missed writes whose replicas and hints are all on the rack that is down now. A read may fail,
-//! or give the value that this rack has, but must not say "not found" for a key that has a value (docs/internals/stale-owners.md).
+//! The rack that returns has missed writes whose replicas and hints are all on the rack that is down now. A read may fail, or
+//! give the value that this rack has, but must not say "not found" for a key that has a value.
 
 use crate::sim::combined::{
     client::Contract,
