@@ -1,9 +1,9 @@
 //! Objects as dotted version vectors: siblings, each with the dot of its write, under one version vector.
 //!
-//! The schema is stored on disk and pinned by a golden archive. Objects merge by their dots alone
-//! ([`rondel_core::causal`]), so values are decoded only if both sides contribute. Replicas compare a digest that is
-//! independent of the encoding. It covers the key, the version vector, and each dot with its content hash, which the
-//! coordinator computes once (docs/internals/anti-entropy.md).
+//! The schema is stored on disk and pinned by a golden archive. Objects merge by their dots alone ([`rondel_core::causal`]),
+//! so values are decoded only if both sides contribute. Replicas compare a digest that is independent of the encoding. It
+//! covers the key, the version vector, and each dot with its content hash, which the coordinator computes once. If it covered
+//! the bytes, two releases that encode an object differently would repair equal replicas on every read.
 //!
 //! Riak's last-modified and vtag derive from the write's timestamp and dot, so all replicas agree on them.
 

@@ -1,4 +1,4 @@
-//! Hash tree leaves for anti-entropy, which replicas compare instead of their rows (docs/internals/anti-entropy.md). [Merkle]
+//! Hash tree leaves for anti-entropy, which replicas compare instead of their rows. [Merkle]
 //!
 //! The ring is divided into 65,536 equal leaves (cells). For each table and `n_val` class, a leaf's hash is the
 //! wrapping sum of its items' digests. A writer therefore needs only the row's previous digest to update it, and write

@@ -1,12 +1,12 @@
-//! Anti-entropy exchange between the owners of a partition (docs/internals/anti-entropy.md) [Dynamo §4.7].
+//! Anti-entropy exchange between the owners of a partition [Dynamo §4.7].
 //!
 //! Owners continuously compare a two-level hash tree, and each pulls the rows that it lacks. In identifiers, a sum is a
 //! hash in that tree and a cell is a leaf.
 //!
-//! One message compares the root hashes of all services in all partitions that two nodes share, and a routine round
-//! visits at most [`PEERS_PER_ROUND_MAX`] peers. Where the hashes differ, the leaves are compared twice,
-//! with a pause that filters out writes in flight. For leaves that differ both times, the node compares rows and
-//! fetches those that it lacks. The peer does the same, so both converge.
+//! One message compares the root hashes of all services in all partitions that two nodes share, and a routine round visits at
+//! most [`PEERS_PER_ROUND_MAX`] peers. Where the hashes differ, the leaves are compared twice, with a pause that filters out
+//! writes in flight. For leaves that differ both times, the node compares rows and fetches those that it lacks. The peer does
+//! the same, so both converge, and there is only one direction to get right.
 //!
 //! A round uses one topology throughout. After a ring split every `ver` is new, so the peers refuse the rest of it.
 //!

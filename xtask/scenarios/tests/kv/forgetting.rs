@@ -1,4 +1,4 @@
-//! The rules of docs/internals/tombstones.md and anti-entropy.md: each schedule resurrects a deleted value or loses a write if
+//! The rules of tombstone garbage collection and anti-entropy: each schedule resurrects a deleted value or loses a write if
 //! one rule is broken.
 
 use crate::kv::{
