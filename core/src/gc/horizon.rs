@@ -1,4 +1,4 @@
-//! Garbage collection horizon: a committed time such that no later tombstone has been collected (docs/internals/tombstones.md).
+//! Garbage collection horizon: a committed time such that no later tombstone has been collected.
 //!
 //! The horizon is advanced before anything is collected. A backup that is newer than the horizon can be merged with this
 //! cluster without bringing deleted keys back.

@@ -1,5 +1,5 @@
-//! Stale replica check, `gate` in identifiers: a data directory that predates a garbage collection may hold deleted
-//! items whose tombstones no node has any more (docs/internals/tombstones.md).
+//! Stale replica check, `gate` in identifiers: a data directory that predates a garbage collection may hold deleted items
+//! whose tombstones no node has any more.
 //!
 //! Before such a node serves, it compares each row with the other owners. A row that another owner holds identically
 //! stays. A row that another owner's replica supersedes is removed. Any other row was either deleted since or written
@@ -7,6 +7,10 @@
 //!
 //! Owners that are in this check themselves are skipped: they have missed the same deletes, and would wait for this
 //! node.
+//!
+//! A directory is old if its peers remember a higher collection count for it than it has itself. Every data file has the
+//! count, since an old copy that had also lost its only record would not know its age. Timestamps would not do: a clock that
+//! was ahead during a collection would make an intact directory look old, and quarantine its undelivered writes.
 
 use crate::{
     anti_entropy::compare::{self, Part, RowPlace, Source},

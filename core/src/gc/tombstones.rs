@@ -1,14 +1,17 @@
-//! Tombstone garbage collection: removes tombstones and expired items once nothing can resurrect the data that they
-//! replaced (docs/internals/tombstones.md).
+//! Tombstone garbage collection: removes tombstones and expired items once nothing can resurrect the data that they replaced.
 //!
-//! An item is collected when every owner has held it unchanged for the grace period (a day by default), and no member
-//! has an older replica or a hint for it. The owner of its first slot queries all members in two rounds; the second
-//! catches replicas that were in flight or changed nodes during the first. It then tells the owners, and each checks
-//! once more before it removes the item. A member that is down therefore blocks collection in all partitions, and is
-//! reported. With bounded fallback lists, only a partition's possible holders are queried, and only they can block it.
+//! An item is collected when every owner has held it unchanged for the grace period (a day by default), and no member has an
+//! older replica, a hint or a feed mark for it. The owner of its first slot queries all members in two rounds; the second
+//! catches replicas that were in flight or changed nodes during the first. It then tells the owners, and each checks once
+//! more before it removes the item. A member that is down therefore blocks collection in all partitions, and is reported.
+//! With bounded fallback lists, only a partition's possible holders are queried, and only they can block it.
 //!
-//! Each round scans everything that is due. The first round records only the items that were refused. The second treats
-//! the others as approved if they were due then and have not changed.
+//! The grace period outlasts old writes in flight. The rounds find a fallback that was cut off with the old value, and would
+//! hand it off after the key was written again. They ask about each key: a count of hints would be cheaper, but a busy
+//! cluster always has a hint somewhere. `xtask/scenarios/tests/kv/forgetting.rs` replays these cases.
+//!
+//! Each round scans everything that is due. The first round records only the items that were refused. The second treats the
+//! others as approved if they were due then and have not changed.
 //!
 //! Linked clusters are queried like members, and remove the item together with this one ([`PeerClusters`]).
 //!

@@ -63,7 +63,7 @@ pub enum MemberStatus {
     Leaving = 2,
     /// Owns no more slots, and may be shut down.
     Exiting = 3,
-    /// Marked down by an operator. It must pass the stale replica check to return (docs/internals/tombstones.md).
+    /// Marked down by an operator. It must pass the stale replica check to return.
     Down = 4,
 }
 

@@ -276,8 +276,8 @@ impl DataDir {
         self.incarnation
     }
 
-    /// Returns when the node was last alive before this start, or zero if never. A store that was down for long must
-    /// pass the stale replica check (docs/internals/tombstones.md).
+    /// Returns when the node was last alive before this start, or zero if never. A store that was down for long must pass the
+    /// stale replica check.
     #[must_use]
     pub fn alive_at_open(&self) -> Hlc {
         self.alive_at_open
