@@ -31,6 +31,9 @@
 //!
 //! The module [`counter`] is deprecated. Use [`Client::counter`], or [`rondel_core::merge::Counter`] in a table of your
 //! own.
+//!
+//! Each value is one item. Replicas exchange a small change as a delta, but its coordinator still copies and hashes the whole
+//! value. Unlike in Riak, CRDTs are a service apart from objects, so a plain get does not return their bytes.
 
 #![cfg_attr(test, expect(deprecated, reason = "the test harness names the tests of the deprecated counter"))]
 

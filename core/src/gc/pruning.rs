@@ -6,7 +6,7 @@
 //! first slot asks all members whether they have exactly this entry. After the grace period it asks twice more, with the same
 //! pause in between as for tombstones, and then tells the owners to prune.
 //!
-//! Folding uses the same rounds, and adds proposals that need only one (docs/internals/crdts.md).
+//! Folding uses the same rounds, and adds proposals that need only one.
 //!
 //! Pruning runs within the passes of [`super::tombstones`] and shares their message, so the two modules depend on each
 //! other.

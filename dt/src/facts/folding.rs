@@ -1,4 +1,4 @@
-//! Counter folding: replaces the shares of many actors by their sum (docs/internals/crdts.md).
+//! Counter folding: replaces the shares of many actors by their sum.
 //!
 //! A fold has two steps, on each of which all members agree through version vector pruning:
 //!
@@ -8,6 +8,18 @@
 //!
 //! A plan is stored as a deferred removal of its dot, at a path that no fact has. So the merge needs no rule for it, and
 //! drops it when the fold arrives.
+//!
+//! `folding/model.rs` leaves out one rule at a time (`FOLD_SEEDS` sets its number of seeds):
+//!
+//! * An actor whose share is sealed starts from zero, or its next total would repeat what the sum has.
+//! * A removal of all sealed shares of a counter also removes the reserved dot, or the counter would return with the sum.
+//! * A replica with the plan refuses an earlier context that has seen only some of those shares, since a sum can't be split.
+//! * The plan waits for the grace period, because the contexts that clients still hold don't cover the sum.
+//! * Every member confirms the plan or has no row, or else a fallback could replace a sealed share.
+//! * Each owner checks the agreed checksum of the sealed shares, or two could give different sums the same dot.
+//!
+//! A quarantined or salvaged replica from before a fold is merged only if the version vector still covers its shares. Earlier
+//! releases and linked clusters take no part in the rounds, so nothing is folded during an upgrade, or while there is a link.
 
 #[cfg(test)]
 mod model;

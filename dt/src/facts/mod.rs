@@ -10,7 +10,8 @@
 //! associative and idempotent, and loses no update. Removed elements leave no tombstones.
 //!
 //! A removal's context may be ahead of the replica that applies it. The removal is then deferred: its context is kept
-//! ([`Removed`]) until the version vector catches up, and counts as seen only at and below its path.
+//! ([`Removed`]) until the version vector catches up, and counts as seen only at and below its path. It is stored beside the
+//! vector. Riak stores it in the field, and loses it if that field is removed meanwhile.
 //!
 //! Sources: the set without tombstones \[ORSWOT\]; the causal context that all parts of a value share \[Delta\].
 

@@ -1,14 +1,18 @@
-//! Observed resets: the removal of a counter takes away exactly the amounts that it has seen (docs/internals/crdts.md).
+//! Observed resets: the removal of a counter takes away exactly the amounts that it has seen.
 //!
 //! A share holds its actor's whole totals, so an increment by a replica that has missed a removal carries the removed amounts
 //! along. The removal therefore leaves a *reset* with the totals that it has seen, and readers subtract it.
 //!
 //! A reset applies to one *series*: the shares that an actor has derived from each other since it started from zero. A series
-//! is named by the counter of its first dot. Each later share has a *marker* with that name, which is a fact below the counter
-//! with the share's dot.
+//! is named by the counter of its first dot. Each later share has a *marker* with that name, which is a fact below the
+//! counter with the share's dot. Without series, a reset would cancel the new increments of an actor that has seen the
+//! removal.
 //!
 //! Totals only grow within a series, so they are written as entries of a version vector, and merge as those do. A context
 //! carries them to the coordinator, and a value stores them as one deferred removal at a path that no fact has.
+//!
+//! Nodes write resets only while no member runs release 0.1.6, which does not subtract them. A context from that release has
+//! no totals, so its removal uses those of the coordinator's shares. Pruning removes the resets that apply to no share.
 //!
 //! Source: the observed-reset counter \[Reset\].
 
