@@ -3,6 +3,9 @@
 //! A quorum acknowledges a write before every owner has it. Before a coverage query relies on a single owner, it asks
 //! every member that may coordinate or hold such writes which owners they have not reached. An owner that no member
 //! names has every write that was acknowledged before the query.
+//!
+//! A member also names itself while it is possibly stale or uncompared, since the strict writes that it has missed left no
+//! hints.
 
 use super::{
     ask,

@@ -1,4 +1,7 @@
 //! Scans of live index entries. They remember long stretches of dead ones, which later scans skip.
+//!
+//! So the polls of a queue pass each finished job about once. A write inside a stretch splits it, also if the write arrives
+//! during the scan that finds the stretch.
 
 use super::{UNREADABLE, View, dead_ranges::DeadRange, range::CAPTURED_ROWS_MAX};
 use crate::{

@@ -2,6 +2,10 @@
 //!
 //! If they can't, this node may be on one side of a network partition, while fallbacks on the other side acknowledge writes
 //! for every partition. The owners on this side know nothing of those writes, however many of them there are.
+//!
+//! So a scan checks the whole ring each time that it plans a partition. If the network healed before the scan reached a
+//! partition with too few owners, it would otherwise succeed, and lack those writes. Registers need no such check, since a
+//! majority of their owners answers.
 
 use super::Covers;
 use crate::{

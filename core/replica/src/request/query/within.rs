@@ -5,7 +5,7 @@
 //! owners decides on entries that only some have.
 //!
 //! If an owner is down, refuses or does not answer, the coverage planner takes over for this one partition. It asks all
-//! members for their hints (docs/internals/coverage-queries.md).
+//! members for their hints.
 
 use super::{
     Answer, AskSince, Asking, CandidatePage, Direction, IndexEntry, IndexPage, IndexQuery, PATIENCE, Part,
