@@ -1,6 +1,9 @@
 //! Reads the objects of a large bucket in storage order, through a [stage's scan](rondel_core::pipe::StageScan).
 //!
 //! Like prefetching, the scan never fails. It stops instead, and the caller lists and gets the remaining keys.
+//!
+//! A caller must not return from the listing to the scan, which would repeat the listed keys. Its last scanned key and its
+//! last listed key then describe its progress to any node.
 
 use crate::{
     client::Client,

@@ -1,4 +1,5 @@
-//! WebAssembly functions, run by the interpreter wasmi. Each call gets a new instance.
+//! WebAssembly functions, run by the interpreter wasmi. The systemd unit forbids the executable memory that a compiler would
+//! need. Each call gets a new instance.
 //!
 //! A module imports nothing, and exports `memory`, `alloc(length: i32) -> i32` and `run(address: i32, length: i32) ->
 //! i64`. `run` gets the arguments as a JSON array, and returns the address of its JSON result in the upper 32 bits and

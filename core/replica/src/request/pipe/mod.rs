@@ -1,7 +1,7 @@
-//! The typed side of pipes: registers stages, and turns a stream of inputs into one of outputs (docs/internals/pipes.md).
+//! The typed side of pipes: registers stages, and turns a stream of inputs into one of outputs.
 //!
-//! Only the coordinator knows of a pipe. An owner answers one batch at a time and keeps nothing, so a lost node costs
-//! one request, and the coordinator cancels by asking no more.
+//! Only the coordinator knows of a pipe. An owner answers one batch at a time and keeps nothing, so a lost node costs one
+//! request, and the coordinator cancels by asking no more. The cost is that a reduction runs on one node.
 
 mod memory;
 pub mod owner;

@@ -1,7 +1,8 @@
 //! The coordinator's side of a pipe: gets exactly one answer for each input of a page.
 //!
-//! An answer counts as a whole or not at all. The inputs of an owner that fails go to the next owner that has every
-//! acknowledged write. If there is none, the coordinator reads their items with a quorum, and runs the stage itself.
+//! An answer counts as a whole or not at all, or else a sum would count the outputs of a failed owner twice. The inputs of an
+//! owner that fails go to the next owner that has every acknowledged write. If there is none, the coordinator reads their
+//! items with a quorum, and runs the stage itself.
 
 use super::owner::{self, Answer, Batch, CALL_BYTES_MAX, CALL_INPUTS_MAX, Fence};
 use crate::{
