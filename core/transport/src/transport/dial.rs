@@ -1,9 +1,13 @@
-//! Dialling: races the routes to a node, and returns the first connection (docs/internals/networking.md).
+//! Dialling: races the routes to a node, and returns the first connection.
 //!
 //! The listening socket goes first. A fresh source port follows, which escapes a stale NAT entry, and then tunnels through
 //! other members, which bypass a cut link. The attempts are staggered as in RFC 8305, so a healthy network sees only the first.
 //!
-//! A peer that is merely slow looks the same as a cut link. So detours have a budget, which those that connect refill.
+//! A peer that is merely slow looks the same as a cut link. So detours have a budget, which those that connect refill. A
+//! detour also carries a handshake only after the peer has answered on it, or else each dial would make a slow peer slower.
+//!
+//! A peer that is down is dialled through relays too. Otherwise the two ends of the last cut link after a network partition
+//! could stay down for each other.
 
 use super::{
     Route, TransportConfig, close,

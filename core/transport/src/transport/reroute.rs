@@ -1,7 +1,10 @@
-//! Rerouting: replaces a link that has stalled, and a tunnel whose direct path works again (docs/internals/networking.md).
+//! Rerouting: replaces a link that has stalled, and a tunnel whose direct path works again.
 //!
 //! A connection never changes its route. Instead a successor is dialled beside it, and takes the new requests once it is up.
 //! No request is sent twice: each is answered on its own link, or fails with it.
+//!
+//! `tests/routes.rs` cuts random links and pauses nodes. It checks that exactly the pairs with a common neighbour
+//! communicate.
 
 use super::{
     close,
