@@ -1,6 +1,8 @@
-//! Measures how late this node's tasks run (docs/internals/overload.md).
+//! Measures how late this node's tasks run.
 //!
-//! A node that lacks CPU time sees every peer as slow. It must wait longer for them, and do less.
+//! A node that lacks CPU time sees every peer as slow. It must wait longer for them, and do less: a starved node that needs
+//! 2.1 s for a handshake and gives up after 2 s would never connect. So its *slowdown* multiplies its intervals and timeouts
+//! for probes, gossip and dials, and divides the income of its budgets. This extends the local health of \[Lifeguard\].
 
 use std::{
     sync::atomic::{AtomicU32, Ordering::Relaxed},

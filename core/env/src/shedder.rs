@@ -4,6 +4,9 @@
 //! makes requests late too, but refusals would not help. So the node acts early only if very many requests are in flight.
 //!
 //! Requests are counted in cohorts of a quarter of a second, so admission reads no clock.
+//!
+//! The later the requests are, the fewer may be in flight before the node refuses. With the lowest of these floors alone, a
+//! disk whose syncs take 600 ms would have most of 32 clients refused, although fewer writes would be no faster.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::{

@@ -1,4 +1,4 @@
-//! The node's budgets and load shedders (docs/internals/overload.md).
+//! The node's budgets and load shedders.
 
 use super::{Shared, SizeClass};
 use crate::{

@@ -1,4 +1,8 @@
 //! The overdue copies of writes, by peer. A peer that has many gets hints instead of a longer queue.
+//!
+//! A coordinator skips such a peer if the quorum can do without it. If all other replicas have backlogs, it refuses the
+//! writes that load shedding would not: those with W = 1 never wait for the network, so no request is late while the queues
+//! grow.
 
 use crate::dispatch::SizeClass;
 use parking_lot::Mutex;

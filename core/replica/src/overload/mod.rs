@@ -1,4 +1,4 @@
-//! The bounds on what a node does because something is slow (docs/internals/overload.md).
+//! The bounds on what a node does because something is slow (docs/internals/networking.md).
 //!
 //! Every extra request is paid from a [`RetryBudget`](crate::env::RetryBudget). Beyond its capacity a node refuses new requests with a
 //! [`LoadShedder`], and leaves hints for the peers that have a [backlog](PeerBacklogs).

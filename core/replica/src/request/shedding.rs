@@ -1,4 +1,4 @@
-//! Admits the reads and writes that start on this node, or refuses them as overloaded (docs/internals/overload.md).
+//! Admits the reads and writes that start on this node, or refuses them as overloaded.
 //!
 //! Only the first node refuses. Its requests' latency covers all later steps, and a later refusal would waste the earlier ones.
 

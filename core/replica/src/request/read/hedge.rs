@@ -1,4 +1,4 @@
-//! Hedged reads: asks a further replica when one is late, while the hedge budget lasts (docs/internals/overload.md).
+//! Hedged reads: asks a further replica when one is late, while the hedge budget lasts.
 
 use super::{Reading, ReplicaRequest};
 use crate::{env::Priority, request::loss::LOOK_EVERY};

@@ -1,4 +1,4 @@
-//! What a quorum write does about a replica that is late or refuses (docs/internals/overload.md).
+//! What a quorum write does about a replica that is late or refuses.
 //!
 //! The slot gets a fallback while the hedge budget lasts. Beyond it the coordinator waits, and keeps the hint itself if the
 //! copy fails. A replica that is down or full has taken no copy, so its fallback needs no budget.
