@@ -2,6 +2,8 @@
 //! that small requests do not queue behind them.
 //!
 //! Both transports serve all messages. A large frame has a stream of its own on either, so it is never ordered with others.
+//!
+//! Stream priorities would not do instead, since the streams of a connection share its congestion window and its socket.
 
 use super::{Outgoing, Score, Shared, SizeClass};
 use crate::{transport::Transport, vnode::master::core_message};

@@ -1,4 +1,4 @@
-//! Measures the stored bytes that a client's request reads and writes (docs/internals/request-handling.md).
+//! Measures the stored bytes that a client's request reads and writes.
 //!
 //! The meter is task-local, so no layer between a listener and core can forget to pass it on.
 

@@ -1,10 +1,13 @@
 //! Oversized rows: those that merges of concurrent writes have made larger than any one write may be.
 //!
-//! A merge is never refused, so a row has no bound of its own. Replicas transfer such a row in
-//! [pieces](crate::handoff::pieces). Reads, backups and links carry it in one frame, up to [`MERGED_ITEM_BYTES_MAX`], and leave
-//! a larger one out, so that it holds up no other row (docs/internals/request-handling.md).
+//! A merge is never refused, since a replica that refused merges would never converge. So a row has no bound of its own.
+//! Replicas transfer such a row in [pieces](crate::handoff::pieces). Reads, backups and links carry it in one frame, up to
+//! [`MERGED_ITEM_BYTES_MAX`], and leave a larger one out, so that it holds up no other row.
 //!
 //! Only a row's lane records its size. A scan could otherwise record a row that has shrunk since it was read.
+//!
+//! A row beyond that limit can be read only on a node that has it. A link skips it, and a backup reports it like a corrupt
+//! one.
 
 use super::{
     fetch::FetchOptions,
