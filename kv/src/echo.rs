@@ -1,4 +1,4 @@
-//! Puts that return their object, without a reply that *echoes* a large value (docs/internals/memory.md).
+//! Puts that return their object, without a reply that *echoes* a large value.
 //!
 //! The sender still has the value in its message, and puts it back into the object.
 

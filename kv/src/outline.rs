@@ -1,7 +1,11 @@
-//! Objects without their values, so that no request holds a large value more often than it must (docs/internals/memory.md).
+//! Objects without their values, so that no request holds a large value more often than it must.
 //!
 //! In an *outline*, the length and the hash of each value stand in for it. Equal values have equal stand-ins, so an outline
 //! merges, reads and is touched as its object is. A write works without values too, and borrows them when it is encoded.
+//!
+//! Heads, conditions and touches read outlines, so the network carries no value. A replica still loads its whole row, because
+//! one checksum covers it. Such a read repairs nothing: a stale replica would store the outline under the digest of the
+//! value.
 
 use crate::{
     content::{ArchivedContent, Content, Link},

@@ -1,4 +1,15 @@
-//! A node's memory for the large rows that its requests are working on (docs/internals/memory.md).
+//! A node's memory for the large rows that its requests are working on.
+//!
+//! A small request can touch a large row, so a node charges the row before it loads it. Two rules prevent a deadlock, and
+//! `xtask/models/src/row_memory.rs` finds one without either:
+//!
+//! * Work that holds a charge waits only for a later `RowRole`. Otherwise the reads of two nodes could hold all their memory,
+//!   and wait for each other's replicas.
+//! * Work that needs more gives back what it has, and starts over. Otherwise two reads could each hold half of the memory,
+//!   and find that their rows have grown.
+//!
+//! The budget does not cover small rows, the pages of scans and transfers, the frames in the transport's queues, or the value
+//! that a lane's handler decodes. Each of those has a bound of its own.
 
 use crate::shares::{Share, SharedMemory};
 use rondel_env::Env;

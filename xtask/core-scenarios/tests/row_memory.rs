@@ -1,4 +1,4 @@
-//! Requests for large rows on nodes that have the memory for one such row in each role (docs/internals/memory.md).
+//! Requests for large rows on nodes that have the memory for one such row in each role.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

@@ -1,4 +1,4 @@
-//! The memory of a read (docs/internals/memory.md).
+//! The memory of a read.
 //!
 //! A read first asks only for a small row. If a replica has a larger one, the read waits for its memory while it holds
 //! nothing, and starts over.

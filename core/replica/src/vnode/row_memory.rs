@@ -1,4 +1,4 @@
-//! How requests, and the replicas that serve them, agree on the memory for a large row (docs/internals/memory.md).
+//! How requests, and the replicas that serve them, agree on the memory for a large row.
 
 use crate::reply::{Failure, FailureCode};
 use bytes::Bytes;

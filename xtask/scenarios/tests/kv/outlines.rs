@@ -1,4 +1,4 @@
-//! Heads, conditions and touches of large values move only their outlines (docs/internals/memory.md).
+//! Heads, conditions and touches of large values move only their outlines.
 
 use crate::kv::harness::{Nodes, alone_texts, bucket, get, put, texts, with_nodes};
 use rondel_core::testing::Link;

@@ -1,4 +1,4 @@
-//! Charges the large items of a stage's call to the node's memory budget (docs/internals/memory.md).
+//! Charges the large items of a stage's call to the node's memory budget.
 
 use super::{owner::CALL_BYTES_MAX, page::BATCH_DEADLINE};
 use crate::{

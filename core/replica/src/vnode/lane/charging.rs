@@ -1,4 +1,7 @@
-//! Charges the jobs on large rows to the node's memory budget (docs/internals/memory.md).
+//! Charges the jobs on large rows to the node's memory budget.
+//!
+//! Fetches and replica writes wait for their charge in their key's queue, and so keep their order. An update is refused with
+//! the row's size instead, and its coordinator submits it again once it has the memory.
 
 use super::{
     Lane,
