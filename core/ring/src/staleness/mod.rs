@@ -8,6 +8,10 @@
 //! travels to a uniformly chosen owner, which answers itself and asks R − 1 uniformly chosen others.
 //!
 //! The prediction excludes failures. See `Operator::predict_staleness`.
+//!
+//! Real reads prefer fast owners, so with R ≥ 2 they can be stale less often than predicted. A reader next to a distant
+//! owner, which does not wait to hear of the write, sees more stale values. An owner whose release takes no timestamps counts
+//! as stale until its report has reached the coordinator, which overestimates by a round trip.
 
 mod histogram;
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! A lane's mailbox, and its admission control, which keeps a hot key from starving other keys.
 //!
-//! A key is hot while its jobs fill over a quarter of the mailbox. Once the mailbox is half full, client requests for a
-//! hot key are refused. Replication is refused only by a full mailbox, and other owners can fill it with a hot key's
-//! writes. So the jobs of hot keys do not count against the room of other keys.
+//! A key is hot while its jobs fill over a quarter of the mailbox. Once the mailbox is half full, client requests for a hot
+//! key are refused. Replication is refused only by a full mailbox, and other owners can fill it with a hot key's writes. So
+//! the jobs of hot keys do not count against the room of other keys, and a mailbox can reach twice its capacity. Other keys
+//! still wait behind those jobs, and four or more flooded keys fill the mailbox like any other overload.
 
 use super::job::{Job, Op};
 use crate::{
