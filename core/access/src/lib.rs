@@ -1,8 +1,8 @@
 //! Authentication and authorization by Riak's rules: users, groups, sources and grants.
 //!
-//! All of it is part of the cluster state, so every node has it in memory, even while isolated, and a change is in
-//! effect on all nodes when the command returns. Only the node that receives a client's request checks it: members
-//! trust each other.
+//! All of it is part of the cluster state, so every node has it in memory, even while isolated, and a change is in effect on
+//! all nodes when the command returns. Only the node that receives a client's request checks it: members trust each other.
+//! The size of the cluster state limits a cluster to about 4,000 users.
 
 mod backoff;
 mod bills;

@@ -8,6 +8,10 @@
 //! 6. The listener records the request's [`Outcome`] and latency in its [`ClientMetrics`], and in the [`SlowLog`].
 //!
 //! A listener cancels a request by dropping its future. It does so only for reads, so that no write stops midway.
+//!
+//! No route can skip admission. The client APIs reach data only through operations, and an S3 operation needs the caller that
+//! admission attaches. `cli/tests/acceptance/admission.rs` walks all routes, and `operation_table.rs` beside it fails for an
+//! operation that it does not list.
 
 mod client_metrics;
 mod context;
