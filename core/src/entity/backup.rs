@@ -1,8 +1,16 @@
 //! The consistent cut of a backup, in which no send is lost or repeated.
 //!
-//! A backup reads a sender and its receiver at different times. So while one runs, an entity keeps an image of its record
-//! from before the first step that rests on another entity, and the backup saves that image. Each shard has a marker, so
-//! that sends depend on the backup's own lease only while a backup runs.
+//! A backup reads a sender and its receiver at different times. A send that runs and leaves the outbox in between would
+//! be in neither record. So while a backup runs, an entity keeps an image of its record from before the first step that
+//! rests on another entity, and the backup saves that image. Each shard has a marker, so that sends depend on the
+//! backup's own lease only while a backup runs.
+//!
+//! The backup takes a marker lease in each shard, waits until no host has a marker's absence cached, and then takes its
+//! own lease. An instance reads its marker only *after* it has loaded its record and observed the other entity. The
+//! backup is valid only if it has held all leases to the end.
+//!
+//! No entity runs until a restore is complete, or a receiver would drop the receipt of a sender that is not restored
+//! yet. `xtask/models/src/entity_backups.rs` checks these rules.
 
 use super::record::{BackupImage, EntityRecord};
 use crate::{

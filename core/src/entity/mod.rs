@@ -33,7 +33,7 @@
 //! ```
 //!
 //! Add the type to every node with [`Builder::entity`]. Each entity is a [register](crate::register), so it is
-//! unavailable without a majority of its replicas. The protocol is in docs/internals/entities.md.
+//! unavailable without a majority of its replicas. The protocol is in docs/internals/consensus.md.
 
 pub(crate) mod backlog;
 pub(crate) mod backup;

@@ -3,6 +3,9 @@
 //! A full outbox refuses the turns of calls. If it also refused those of sends, two entities that answer each other would wait
 //! for ever. So it takes a send's turn until it is somewhat longer than the sender's, and the longest outbox of a cycle always
 //! drains.
+//!
+//! Sends may refill an outbox to the length that a fan-out gave it, so the fan-out's answers need not wait until it has
+//! drained.
 
 use super::{
     error::{check_limit, refused},

@@ -1,7 +1,16 @@
-//! The call log of one shard of a pushed feed: a register with the calls that may still take effect (docs/internals/feeds.md).
+//! The call log of one shard of a pushed feed: a register with the calls that may still take effect.
 //!
-//! A node logs a call before it makes it. A later call with another version of the key marks the earlier one as
-//! *overtaken*, and an overtaken call stays in the log until the key has been delivered again after its end.
+//! A node can pause between reading a key and calling the receiver, so its call may land after another node's newer
+//! one. A check before the call fails if the node pauses after the check, and one after the call fails if it dies. The
+//! duty to repair must therefore be durable before the call.
+//!
+//! So a node reads the log, then the keys, logs their versions by compare-and-set, and only then calls. A later call
+//! with another version of the key marks the earlier one as *overtaken*, and an overtaken call stays in the log until
+//! the key has been delivered again after its end. That delivery must have succeeded, since the repairing node may die.
+//! While an overtaken call is still running, the repair is repeated, since its node may write late and never return.
+//!
+//! A call has ended once the receiver answers it, or a grace period after it has failed or its node has gone. Repairs
+//! ignore marks and witnesses. `xtask/core-scenarios/tests/feeds/late_calls.rs` has a trace for each rule.
 
 use super::{Feed, FeedError};
 use crate::{

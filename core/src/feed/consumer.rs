@@ -1,4 +1,7 @@
 //! Push delivery: every node polls its share of a feed, and passes the changes to a [`ChangeConsumer`].
+//!
+//! The first live owner of a shard's first position polls that shard, without a lease. Two nodes can therefore deliver
+//! one key around a failover, which the call logs repair.
 
 mod batches;
 mod call;

@@ -1,4 +1,4 @@
-//! Change feeds: durable subscriptions to the keys of a table or register type (docs/internals/feeds.md).
+//! Change feeds: durable subscriptions to the keys of a table or register type (docs/internals/consensus.md).
 //!
 //! **After an acknowledged write or delete, the consumer gets that state of the key or a later one, or
 //! [`FeedError::Expired`].** A change is delivered until it is acknowledged. A consumer that sends one request at a time

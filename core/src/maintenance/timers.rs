@@ -1,11 +1,13 @@
-//! Timers: sends a key an update when its timer is due (docs/internals/first-owner.md). See
-//! [`Entry::wakes_ms`](crate::table::Entry::wakes_ms).
+//! Timers: sends a key an update when its timer is due. See [`Entry::wakes_ms`](crate::table::Entry::wakes_ms).
 //!
 //! The due time is part of the item, so every owner has it in its index. The first owner that is up coordinates the
 //! update, which changes the due time and replicates like any write. If that does not happen, the other owners try in
 //! turn, because it is possible that no node considers itself the first owner.
 //!
 //! An owner that missed the update fires the timer again. That update has no effect, and a read repairs the owner.
+//!
+//! A node with clock skew fires no timers while another owner is up. If its clock were a day behind, it would ignore
+//! the update as early, and the next owner would assume that the timer had fired.
 
 use crate::{
     dispatch::Shared,

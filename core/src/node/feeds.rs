@@ -1,4 +1,9 @@
 //! A node's upkeep of change feeds: it schedules scans and sweeps, measures backlogs, and proposes expiry.
+//!
+//! An owner proposes expiry when a mark is older than the retention on its uptime clock. Each write renews a mark, so
+//! keys that are rewritten often expire no feed. Feeds also expire when keys may have gone back: in a new lineage,
+//! after an accepted loss, and when a partition loses half of its stores. No node notices the rollback of all disks, or
+//! the loss of one store for keys with an `n_val` below 3. The operator must then recreate the feeds.
 
 use super::{ChangeError, Cluster};
 use crate::{

@@ -2,6 +2,10 @@
 //!
 //! A notice is empty, so the receiver may read a sender at any time. A write that lands late is an instance that pauses
 //! before its commit. A sender's commit depends only on its record and a reply, so it is one step.
+//!
+//! The models of entities assume that tokens never repeat, so accepting the loss of a majority can lose or repeat
+//! sends. They leave out the hosts' leases, timers, retries, stored replies, sends of an entity to itself, and deletes
+//! during a backup.
 
 use crate::{KEYS, Protocol, Scenarios, refute, require, verify};
 use stateright::Property;

@@ -1,4 +1,4 @@
-//! Change feeds in the cluster state: one property set per feed (docs/internals/feeds.md).
+//! Change feeds in the cluster state: one property set per feed.
 
 use super::{DecidedState, PropertySet};
 use bytes::Bytes;

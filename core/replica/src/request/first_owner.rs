@@ -1,9 +1,16 @@
 //! First-owner coordination: one node runs all updates of a key, as long as the members agree on which nodes are up
-//! (docs/internals/first-owner.md).
+//! (docs/internals/consensus.md).
 //!
 //! A node that becomes the first owner, or was unreachable, may lack acknowledged writes. Before its next update of a
 //! key, it therefore merges the result of a quorum read. It waits only briefly for that read, so a key accepts updates
-//! as long as one node is up.
+//! as long as one node is up. No write is lost if two nodes both consider themselves first.
+//!
+//! An owner reads before *every* update while another may also run updates: while that one is up but unreachable from
+//! here, or an earlier owner's disk is full. Otherwise two owners that can't reach each other would hand out the same
+//! jobs for as long as the partition lasts.
+//!
+//! An owner that is not first forwards an update, but only to earlier owners, so that it can't circle until its
+//! deadline.
 
 use super::{
     RequestError,

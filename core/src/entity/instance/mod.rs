@@ -1,7 +1,9 @@
 //! An instance: the copy of an entity in its host's memory, which takes batches from the mailbox and commits them.
 //!
 //! Every commit is a compare-and-set, and every reply waits for a commit or for a read of the token. So a stale instance
-//! can neither write nor answer, whatever has become of its lease.
+//! can neither write nor answer, whatever has become of its lease. Each commit also stores the lease's token, and an
+//! instance refuses a record with a higher one. After a conflict or an unknown outcome the instance ends, and the next
+//! request loads the record again.
 
 mod receiving;
 mod request_ids;

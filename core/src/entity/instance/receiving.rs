@@ -1,7 +1,27 @@
 //! The receiver's side of a send: reads the sender's outbox, applies what follows its receipt, and later drops the receipt.
 //!
+//! A send gets a random id, and joins its sender's outbox in the commit of its turn. Then:
+//!
+//! 1. The sender notifies the receiver. The notice may be late, lost or repeated.
+//! 2. The receiver loads its record, or creates an empty one.
+//! 3. It reads the sender's outbox, and takes the sends after its receipt's id, or all if that id is gone. It runs them in
+//!    order, and commits the state with the last id as its new receipt.
+//! 4. It replies with that id, and the sender removes its sends to this receiver up to there.
+//! 5. Later the receiver reads the sender again, and drops the receipt if its id has left the outbox.
+//!
 //! A notice carries no send, so a late one can repeat nothing. A receipt is therefore needed only while its send is in the
 //! outbox, and no clock decides when to drop it.
+//!
+//! `xtask/models/src/sends.rs` fails without any of these further rules:
+//!
+//! * The receiver loads first, and uses one read of a sender at a time. An old outbox would lack the id of a newer
+//!   receipt, so all its sends would run again.
+//! * Ids are random. A deleted sender would count from zero again, and a late reply could remove a send that has not
+//!   run.
+//! * Only step 5 drops a receipt, since the sender may have missed the reply. If there are too many, further senders
+//!   wait.
+//! * The sender removes only a prefix of its sends to a receiver. A later send that is cancelled keeps its place,
+//!   because a receipt may name it. It can still run if the receiver has already read it.
 
 use super::{
     EntityInstance, IfVacant, InstanceError,

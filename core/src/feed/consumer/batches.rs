@@ -1,7 +1,9 @@
 //! The failed batches of one node's deliveries. Pure.
 //!
 //! A batch is retried with the same keys, so that a receiver can recognize the request. One that keeps failing is bisected,
-//! which finds one bad key among 100 in 14 requests. Only keys are kept: each retry reads their current states.
+//! which finds one bad key among 100 in 14 requests. Only keys are kept: each retry reads their current states, or it could
+//! undo a newer state that another node has delivered meanwhile. Failures that seem to concern the whole target are
+//! bisected too, since one change may be what crashes the receiver.
 
 use super::DeliveryCause;
 use bytes::Bytes;

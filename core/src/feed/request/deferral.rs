@@ -1,7 +1,11 @@
 //! Deferred changes: the coordinator's requests that put a change back, requeue a key or list the failing keys, and the
 //! members' side of them.
 //!
-//! A deferral is part of a mark. A replica that misses one lists the key too early, and the next poll passes it on.
+//! A deferral is part of a mark, and belongs to its version, so a write removes it. Deferrals are numbered, and a
+//! replica keeps the highest. A replica that misses one lists the key too early, and the next poll passes it on.
+//!
+//! Requeuing a key writes a mark that overrides witnesses, since the consumer may have acknowledged that version. If a
+//! feed delivers expiries, acknowledging a value defers its mark until the value expires.
 
 use super::{
     Coordinator, FeedError, Receipt, Wanted,

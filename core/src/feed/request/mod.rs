@@ -1,7 +1,14 @@
-//! Change feed requests (docs/internals/feeds.md).
+//! Change feed requests (docs/internals/consensus.md).
 //!
 //! The coordinator of a poll clears the acknowledged marks, lists the remaining ones on all members, and resolves each
 //! listed key with its owners. It keeps no state between polls.
+//!
+//! Resolving clears the marks of a version that has a witness, and delivers the others. So a join, a rebuild or a
+//! returning node costs reads, but no deliveries. An acknowledged version comes again only if no witness answers: power
+//! cuts have lost the clears, or all owners have changed since. Pruning and schema migration make new versions.
+//!
+//! A receipt clears only its own version, so that it covers no later write. An old receipt is ignored, since a restored
+//! value may have the same digest.
 
 mod coordinator;
 pub(crate) mod deferral;

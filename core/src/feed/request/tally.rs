@@ -1,4 +1,7 @@
 //! What the reports of a key's replicas prove. Pure.
+//!
+//! Two quorums must intersect, or a consumer could see a key go back. So reports count only at one partition version, a
+//! moving slot needs both of its sides, and lost ranges and corrupt rows don't count.
 
 use crate::{
     caspaxos::Quorums,

@@ -1,4 +1,4 @@
-//! Change feeds on simulated clusters (docs/internals/feeds.md).
+//! Change feeds on simulated clusters (docs/internals/consensus.md).
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

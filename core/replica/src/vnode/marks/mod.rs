@@ -1,7 +1,22 @@
 //! Feed marks: local rows that say which keys have changed since a feed's consumer acknowledged them.
 //!
 //! Invariant: in a ready shard, an unmarked row holds a version that the consumer has acknowledged, or that predates a
-//! feed that starts now (docs/internals/feeds.md). Only a key's lane writes its marks, until the feed has ended.
+//! feed that starts now. Only a key's lane writes its marks, until the feed has ended.
+//!
+//! A row's *version* is its digest, or a hash of a register's token and value. An owner with an unmarked row is a
+//! *witness* of that version. `xtask/core-scenarios/tests/feeds/rules.rs` has the counterexamples of these rules:
+//!
+//! * A store marks every change of version in the row's own batch, whatever its source, and never sends a mark to
+//!   another node.
+//! * A version never recurs while its row exists, so feeds can't filter by value. A replica that skipped from x over y
+//!   to x would be a witness, and the consumer would keep y.
+//! * A store that learns of an active feed, or has rebuilt a range, marks all its rows there. Until then it is no
+//!   witness, and collects no tombstones.
+//! * One job reads a row together with its mark, and a corrupt mark counts as a mark.
+//! * A mark blocks the collection of its tombstone, also in linked clusters, or the delete would never be delivered.
+//!
+//! A sequence index on each replica would put stores into cursors, so every failover or move would replay a range. A
+//! log in the order of timestamps would store each write twice, and hints and links would arrive behind its reader.
 
 mod backlog;
 mod local;
