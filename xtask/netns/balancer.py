@@ -11,7 +11,7 @@ from .network import Network
 from .polling import wait_until
 from .sandbox import REPOSITORY
 
-MANUAL = REPOSITORY / "docs/operating/load-balancer.md"
+MANUAL = REPOSITORY / "docs/operating/production.md"
 ADDRESS = "127.0.0.1"
 STATS_SOCKET = "/run/haproxy.sock"
 # Without a limit, HAProxy sizes its tables by the limit on open files.

@@ -5,24 +5,26 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# The number of nodes. New pods get their share of the data, and pods hand it off before they are removed. 0 pauses the cluster.
+# The number of nodes. New pods get their share of the data, and pods hand it off before they are removed.
+# 0 pauses the cluster: resume it with at least its previous size. To reinstall a release on its old volumes, give its old size.
 replicas: 3
 # Deprecated and ignored: a new cluster begins with all its pods.
 founders: 3
 
 zones:
   # Before Kubernetes 1.35, a pod learns its zone only by reading its Node. This creates a ClusterRole for that.
+  # In 1.34, the API server's feature gate PodTopologyLabelsAdmission works too.
   readNodes: false
   # Whether a pod stays pending rather than crowd a zone. All machines must then have a zone.
   required: false
 
 storage:
-  size: 20Gi
+  size: 20Gi                    # to change it, see "Growing the volumes" in docs/operating/kubernetes.md
   className: ""                 # the default class if empty
 
-# The limit covers the default caches, search, and 12 script workers: see docs/operating/sizing.md. 2Gi is enough without search, jobs
-# and scripts. With cgroup v2, reaching the limit kills the node together with its workers, unless the kubelet has
-# `singleProcessOOMKill: true`.
+# The limit covers the default caches, search, and 12 script workers: see docs/operating/production.md. 2Gi is enough without
+# search, jobs and scripts. With cgroup v2, reaching the limit kills the node together with its workers, unless the kubelet has
+# `singleProcessOOMKill: true`. A pod that requests less than it uses is among the first to be evicted.
 resources:
   requests:
     cpu: 500m
@@ -30,7 +32,9 @@ resources:
   limits: {memory: 6Gi}
 
 # A secret with tls.crt and tls.key. Without it, the cluster's own CA issues the certificates. Nodes find each other by DNS name, so
-# yours must also cover *.rondel-nodes.default.svc (for the release rondel in the namespace default).
+# yours must also cover *.rondel-nodes.default.svc (for the release rondel in the namespace default), or each pod
+# (rondel-0.rondel-nodes, ...). The shorter *.rondel-nodes matches nothing. Inside a pod, `rondel kv` then needs RONDEL_CA, and one
+# of these names in --hosts.
 tls:
   secretName: ""
   clientCertificates: false     # whether users authenticate with certificates of the CA in the secret's ca.crt
@@ -91,7 +95,10 @@ prometheus:
 
 # The pods that scale down, back up, restore and test.
 jobs:
-  scaleDown: true               # if false, decommission pods yourself before you lower `replicas`
+  # If false, decommission pods yourself before you lower `replicas`. `helm rollback` runs the job of the revision that it
+  # restores. A tool that only renders the chart, such as Argo CD, runs it before every sync, and can't check the size with which
+  # you resume a paused cluster.
+  scaleDown: true
   podLabels: {}                 # such as one that keeps a service mesh's sidecar away
   resources: {}                 # if empty, they request 100m and 128Mi, and are limited to 1Gi
 
