@@ -23,6 +23,9 @@ type Work<T> = Box<dyn FnOnce(Cluster) -> BoxFuture<Result<T, Refusal>> + Send>;
 
 /// A reply that follows after its handler has returned. Meanwhile the vnode serves other commands.
 ///
+/// It does not survive its node, and a handler may have 16,384 unfinished ones there. For a long poll, keep the sender
+/// of a channel in the vnode, and await the receiver here. A move drops the sender, so the caller polls again.
+///
 /// ```
 /// use rondel_core::prelude::*;
 /// use std::time::Duration;

@@ -46,6 +46,35 @@ use std::{
 /// assert!(Quantity::check(&0_u32.encode()).is_err());
 /// # }
 /// ```
+///
+/// For JSON, nest fewer than 128 levels, and enable the feature `float_roundtrip` of `serde_json` if you store fractions:
+///
+/// ```
+/// # extern crate self as rondel_core;
+/// # pub extern crate rondel_proto as proto;
+/// use rondel_core::proto::{Adapter, wire};
+///
+/// #[wire(adapted)]
+/// struct Json(serde_json::Value);
+///
+/// impl Adapter for Json {
+///     const NAME: &'static str = "json";
+///     type Repr = String;
+///     type Error = serde_json::Error;
+///
+///     fn to_wire(&self) -> String {
+///         // Equal objects may list their keys in different orders.
+///         let mut value = self.0.clone();
+///         value.sort_all_objects();
+///         value.to_string()
+///     }
+///
+///     fn from_wire(text: String) -> Result<Self, Self::Error> {
+///         text.parse().map(Self)
+///     }
+/// }
+/// # fn main() {}
+/// ```
 #[diagnostic::on_unimplemented(
     message = "`{Self}` has no conversion to a wire type",
     note = "a type with `#[wire(adapted)]` needs `impl rondel_core::proto::Adapter for {Self}`"

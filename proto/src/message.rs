@@ -124,6 +124,38 @@ where
 }
 
 /// A checked, immutable, cheaply cloned archive of `T` that derefs to its view.
+///
+/// The view of `State` is `ArchivedState`. You can match on the view, decode the message, or derive a comparison
+/// between the two types:
+///
+/// ```
+/// # extern crate self as rondel_core;
+/// # pub extern crate rondel_proto as proto;
+/// use rondel_core::proto::{Msg, wire};
+///
+/// #[wire]
+/// #[derive(PartialEq)]
+/// #[rkyv(compare(PartialEq))]
+/// enum State {
+///     Open,
+///     Paid,
+/// }
+///
+/// #[wire]
+/// struct Order {
+///     state: State,
+/// }
+///
+/// # fn main() {
+/// let order = Msg::new(&Order { state: State::Paid });
+/// assert!(matches!(order.state, ArchivedState::Paid));
+/// assert!(Msg::to_owned(&order).state == State::Paid);
+/// assert!(order.state == State::Paid); // Only this line needs `compare`.
+/// # }
+/// ```
+///
+/// The view of a number, a `Timestamp` or an adapted type returns its value from `to_native()`. A `u8` or `i8` is its
+/// own view.
 pub struct Msg<T: Wire> {
     bytes: Bytes,
     of: PhantomData<fn() -> T>,

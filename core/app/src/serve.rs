@@ -66,6 +66,29 @@ impl Running {
 
     /// Runs work that outlives its handler, such as a WebSocket, as a callback with this name. A blocking call in it then
     /// delays nothing else, and a panic is logged and counted.
+    ///
+    /// WebSockets need this crate's feature `ws`. This handler greets a client with its address:
+    ///
+    /// ```
+    /// use rondel_app::Running;
+    /// use rondel_app::axum::{
+    ///     extract::{ConnectInfo, State, WebSocketUpgrade},
+    ///     response::Response,
+    /// };
+    /// use std::net::SocketAddr;
+    ///
+    /// async fn greet(
+    ///     State(node): State<Running>,
+    ///     upgrade: WebSocketUpgrade,
+    ///     ConnectInfo(client): ConnectInfo<SocketAddr>,
+    /// ) -> Response {
+    ///     upgrade.on_upgrade(move |mut socket| {
+    ///         node.isolate("greet", async move {
+    ///             let _ = socket.send(format!("hello, {client}").into()).await;
+    ///         })
+    ///     })
+    /// }
+    /// ```
     pub async fn isolate(self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
         _ = self.env().callback("http", name).run(None, work).await;
     }

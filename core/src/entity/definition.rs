@@ -16,6 +16,25 @@ use rondel_proto::{Message, Msg, Schema as _, Wire, schema};
 use std::{collections::BTreeMap, fmt, marker::PhantomData, pin::Pin, sync::Arc, time::Duration};
 
 /// The state of an entity. [`#[entity]`](macro@crate::entity) implements this trait, and takes its items from the `impl` block.
+///
+/// # Limits
+///
+/// | what | at most |
+/// |---|---|
+/// | key | 1 KiB of text |
+/// | state | 256 KiB |
+/// | arguments, or a reply | 1 MiB; a reply with a request id, 16 KiB |
+/// | duration of a turn | 60 s |
+/// | stored replies | 64 MiB, which is about 2,000 small calls a second; 4 MiB while a member has been down since the cluster's first request id |
+/// | timers | 256, with names of 256 bytes |
+/// | sends of a turn | 16,384, and 4 MiB. For more, let a timer send the next part |
+/// | outbox | full at 1,024 sends or 256 KiB. The turn that fills it may go beyond |
+/// | waiting calls | 1,024 and 8 MiB for each entity, and 64 MiB on each node |
+/// | timers that run at once | 256 for each type and node |
+/// | nodes that have instances | 64 |
+///
+/// While an outbox is full, the timers and sends that would add to it wait, and use no attempts. Sends that keep
+/// causing more sends than they consume fail once an outbox is 32 times full.
 #[doc(alias = "actor")]
 #[doc(alias = "grain")]
 #[doc(alias = "durable object")]
@@ -27,7 +46,8 @@ pub trait Entity: Wire + Default {
     /// How long an instance stays in memory after its last turn.
     const IDLE: Duration = Duration::from_mins(2);
 
-    /// After this many failed attempts, one of the entity's timers or sends waits for an operator.
+    /// After this many failed attempts, one of the entity's timers or sends waits for an operator. The pause between
+    /// attempts doubles from a second to ten minutes. A receiver that can't be reached uses none.
     const ATTEMPTS: u32 = 20;
 
     /// How long the entity at least remembers a [request id](super::Call::request_id).

@@ -95,6 +95,38 @@ impl<E: Entity> Turn<E> {
 
     /// Returns the result of `fn activate`, which stays in memory between turns. An error does not undo changes to it.
     ///
+    /// ```
+    /// use rondel_core::prelude::*;
+    /// use std::{net::UdpSocket, time::Duration};
+    ///
+    /// #[wire]
+    /// #[derive(Default)]
+    /// struct Lamp {
+    ///     is_on: bool,
+    /// }
+    ///
+    /// #[entity("lamps")]
+    /// impl Lamp {
+    ///     const IDLE: Duration = Duration::from_secs(600);
+    ///
+    ///     fn activate(&self, cx: &mut Turn<Self>) -> Result<UdpSocket, BoxError> {
+    ///         let socket = UdpSocket::bind("0.0.0.0:0")?;
+    ///         socket.connect(cx.key())?;
+    ///         Ok(socket)
+    ///     }
+    ///
+    ///     #[call(1)]
+    ///     fn switch(&mut self, is_on: bool, cx: &mut Turn<Self>) -> Result<(), BoxError> {
+    ///         cx.live().send(&[is_on.into()])?;
+    ///         self.is_on = is_on;
+    ///         Ok(())
+    ///     }
+    /// }
+    /// ```
+    ///
+    /// It is dropped after [`Entity::IDLE`] without a turn, after a panic, a timeout, a failed write or a delete, when
+    /// memory is short, and when the entity moves. Its destructor must not block.
+    ///
     /// # Panics
     /// Within `activate`, and if the entity has no such method.
     pub fn live(&mut self) -> &mut E::Live {

@@ -35,7 +35,8 @@ where
 
 impl Builder {
     /// Calls `handler` on some node for every existing entry of a durable table, and after every change, until it
-    /// returns `Ok`. A key that fails backs off from a second to ten minutes, and delays no other.
+    /// returns `Ok`. A key that fails backs off from a second to ten minutes, and delays no other. A call fails after
+    /// ten minutes.
     ///
     /// The handler **must** be idempotent: around a failover, calls for one key can repeat and overlap. After a call that
     /// may have come late, the cluster calls the handler again with the current state. So a handler that overwrites a
@@ -68,7 +69,7 @@ impl Builder {
     }
 
     /// As [`Builder::on_register_change`], for the states of a type of entity. A change of an entity's timer or sends repeats
-    /// the call with the same state.
+    /// the call with the same state, which is `None` for an entity that has never had one.
     ///
     /// # Panics
     /// As [`Builder::on_change`].

@@ -65,6 +65,22 @@ struct RawReader {
 
 impl Cluster {
     /// Returns a builder for a feed of a durable table's entries.
+    ///
+    /// To get each key's states in order, read the feed from one place, such as a singleton:
+    ///
+    /// ```
+    /// use rondel_core::{prelude::*, table::Entry};
+    ///
+    /// async fn follow<E: Entry>(node: Cluster) -> Result<(), BoxError> {
+    ///     let mut feed = node.feed::<E>("mirror").open().await?;
+    ///     loop {
+    ///         for change in feed.next().await? {
+    ///             println!("{:?} has changed", change.key);
+    ///             feed.ack(&change);
+    ///         }
+    ///     }
+    /// }
+    /// ```
     pub fn feed<E: Entry>(&self, name: &str) -> FeedBuilder<E> {
         FeedBuilder::new(self, name, E::NAME, RawChange::entry)
     }

@@ -14,6 +14,32 @@ use std::fmt;
 ///
 /// A hybrid logical clock orders the writes. It follows the nodes' wall clocks, but a write always wins over the value
 /// that its replica held.
+///
+/// The value may be any wire type. This table keeps a set with its own key type, and a time:
+///
+/// ```
+/// use rondel_core::{prelude::*, proto::Timestamp};
+/// use std::{collections::BTreeSet, time::{Duration, UNIX_EPOCH}};
+///
+/// #[wire(key)]
+/// struct Sku(String);
+///
+/// #[wire]
+/// #[derive(Default, Mergeable)]
+/// struct Cart {
+///     held: Latest<(BTreeSet<Sku>, Timestamp)>,
+/// }
+///
+/// #[table("carts")]
+/// impl Cart {
+///     #[update(1)]
+///     fn hold(&mut self, skus: BTreeSet<Sku>, period: Duration, ctx: &mut Ctx<Self>) -> Result<Timestamp, Refusal> {
+///         let until = Timestamp(UNIX_EPOCH + Duration::from_millis(ctx.unix_ms()) + period);
+///         self.held.set((skus, until), ctx)?;
+///         Ok(until)
+///     }
+/// }
+/// ```
 #[doc(alias = "LWW register")]
 #[doc(alias = "last-write-wins")]
 #[derive(Debug, Clone, PartialEq, Eq, rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)]

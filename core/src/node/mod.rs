@@ -141,6 +141,10 @@ const SHORTAGE_PAUSE: Duration = Duration::from_secs(1);
 const REASON_CHARS_MAX: usize = 1000;
 
 /// A node's handle to its cluster. Cheap to clone.
+///
+/// Any node can send any request, through the handle of a type that was added to its [`Builder`]: [`service`](Self::service),
+/// [`table`](Self::table), [`entities`](Self::entities), [`registers`](Self::registers) or [`tasks`](Self::tasks). Take time,
+/// randomness and concurrency from [`env`](Self::env), so that the same code runs in a simulation.
 #[derive(Clone)]
 pub struct Cluster(Arc<Node>);
 

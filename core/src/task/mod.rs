@@ -67,7 +67,8 @@ pub trait Task: Wire {
 
     /// Does the work, at least once. It **must** be idempotent.
     ///
-    /// The node drops the future when it loses its claim: the task was cancelled or replaced, or has no majority.
+    /// The node drops the future when it loses its claim: the task was cancelled or replaced, or has no majority. A node that
+    /// stops gives it 5 s to finish. There is no other time limit, so set one with `Env::timeout`.
     ///
     /// # Errors
     /// After an error or a panic, the task is retried with a backoff that doubles from 1 s to 10 min.

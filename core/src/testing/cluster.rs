@@ -62,6 +62,14 @@ impl Shape {
 }
 
 /// A cluster of simulated nodes. Cheap to clone.
+///
+/// Inject faults with [`kill`](Self::kill), [`stop`](Self::stop), [`crash`](Self::crash), [`pause`](Self::pause),
+/// [`partition`](Self::partition) and [`wipe`](Self::wipe), and find a key's nodes with [`owners_of`](Self::owners_of).
+/// For random faults, draw a schedule from the seed with `nemesis::Draw::new(3).schedule(&mut sim.rng("faults"))`, and
+/// `play` it while your clients run.
+///
+/// The function that adds the application runs at each start of a node, so a crash loses that node's
+/// [context](Builder::context). To simulate more than an hour, call `Sim::set_time_max` first.
 #[derive(Clone)]
 pub struct TestCluster(Arc<Inner>);
 

@@ -36,7 +36,11 @@ use syn::{
 /// * `Duration`, and `rondel_core::proto::Timestamp` in place of `SystemTime`;
 /// * `IpAddr`, `SocketAddr`, and their forms for one version of IP;
 /// * `Option`, `Result`, `Box`, `Vec`, `VecDeque`, `BTreeMap`, `BTreeSet`, arrays, and tuples of two or three;
-/// * other types with `#[wire]`. A type cannot contain itself.
+/// * other types with `#[wire]`. A type cannot contain itself: keep the values in one `Vec`, and link them by index.
+///
+/// Replicas compare bytes, so there is no `HashMap` or `HashSet`. A type's *shape* consists of the names, order and
+/// types of its fields and variants, but not its own name. Stored values of another shape need a conversion, even from
+/// `Vec<u8>` to `Bytes`.
 ///
 /// The attribute derives `Debug` and `Clone`. For a type `State` it also defines `ArchivedState`, the view that a `Msg`
 /// reads in place. Add `#[rkyv(compare(PartialEq))]` below it to compare the two: `msg.state == State::Open`.
@@ -79,8 +83,8 @@ pub fn message(attribute: TokenStream, item: TokenStream) -> TokenStream {
 ///   returns nothing or a `Result<(), BoxError>`.
 /// * `fn activate(&self) -> Result<Live, BoxError>` makes what `Turn::live` returns, before an instance's first turn.
 ///   It may be `async`, take the turn, and return the bare value.
-/// * `fn index(&self, key: &str, out: &mut Index)`, `fn layouts`, and the constants `IDLE`, `ATTEMPTS` and
-///   `INDEX_VERSION` implement the items of `rondel_core::entity::Entity`.
+/// * `fn index(&self, key: &str, out: &mut Index)`, `fn layouts`, and the constants `IDLE`, `ATTEMPTS`,
+///   `REQUEST_ID_RETENTION` and `INDEX_VERSION` implement the items of `rondel_core::entity::Entity`.
 ///
 /// The generated trait `AuctionCalls` adds the calls and reads to `Entities<Auction>`, with the key as first argument:
 /// `auctions.bid("lamp", 5).await?`. `AuctionSends` does so for sends: `cx.send::<Auction>("lamp").bid(5)`. Both have
@@ -123,6 +127,7 @@ pub fn table(attribute: TokenStream, block: TokenStream) -> TokenStream {
 ///   `Later<_>`. With `&mut self` it is a write, which core never repeats.
 /// * `#[partition(2)]` marks a command without a key. Send it with `.at(partition)` or `.cover()`.
 /// * With replicas, `#[reads(key)]`, `#[reads(prefix)]` or `#[reads(prefix = function)]` says which keys a command needs from a quorum.
+///   The function is a `fn(&[u8]) -> Vec<u8>`, which returns the prefix for a command's key.
 /// * `#[event]` marks `fn event(&mut self, event: VnodeEvent, ctx: &mut Ctx)`.
 /// * `fn open(config: &Config, partition: Partition) -> Result<Self, BoxError>` creates the vnode. Without it, the type
 ///   must be a unit struct or, with `state`, implement `Default`.
@@ -134,6 +139,13 @@ pub fn table(attribute: TokenStream, block: TokenStream) -> TokenStream {
 /// | `n = 3` | have replicas. `Handoff::Value` is `Mergeable` |
 /// | `marker = function` | lose the values for which `fn(&Value) -> bool` holds, once all replicas have had them for a day |
 /// | `state = Cache`, or none | are dropped when the partition moves |
+///
+/// With `position = function`, your `fn(&[u8]) -> Position` places each key on the ring. For example, it can give
+/// `room/1` and `room/2` the position `rondel_core::ring::position_of(&[b"room"])`. It must never change once the
+/// service has data.
+///
+/// The generated trait `StatsCalls` adds the commands to `Service<Stats>`. Without the attribute, implement `Vnode`,
+/// `WithoutItems` and a `Handle` for each `#[message]`, and declare the rest to the `Registry` in `Vnode::messages`.
 #[proc_macro_attribute]
 pub fn vnode(attribute: TokenStream, block: TokenStream) -> TokenStream {
     let args = parse_macro_input!(attribute as vnode::VnodeArgs);

@@ -1,4 +1,4 @@
-//! The boundary around an application's code (docs/building/handlers.md).
+//! The boundary around an application's code (docs/building/deploying.md).
 //!
 //! A node calls each function of its application through a [`Callback`], which turns a panic into an error, logs it and
 //! counts it. In production, asynchronous callbacks run on the [`pool`], the [`watchdog`] reports a call that holds its

@@ -39,6 +39,9 @@ impl Need {
 }
 
 /// The options of a request. The defaults are Riak's.
+///
+/// A read sees the last acknowledged write if R + W > N and no fallback took part, which [`owners`](Self::owners) can
+/// require. All requests for a key must use the same N. A vnode that owns its state has no use for `n` and `durable`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Options {
     /// The replication factor N, at most the cluster's `replicas`. Default: 3, or `replicas` if that is less.
@@ -54,6 +57,9 @@ pub struct Options {
     /// write then survives the loss of fewer than DW stores; with 0, a crash can lose it. Acknowledgements that count
     /// towards `owners` and `nodes` are always durable. The option only sets what the reply waits for: every replica or
     /// its fallback still writes to disk.
+    ///
+    /// With 0, nodes sync within 200 ms by default. **A power failure of all nodes can lose those updates,** even if a
+    /// read has returned them.
     pub durable: Option<Need>,
     /// How many distinct nodes must respond (`node_confirms`), beyond what `need` implies.
     pub nodes: u8,
@@ -108,6 +114,19 @@ pub enum Requirement {
 }
 
 /// The error of a request.
+///
+/// Core never rolls an update back. An increment that times out may have reached one replica, from which it spreads to
+/// the others, so a retry would count twice. [`nothing_was_done`](Self::nothing_was_done) tells the cases apart:
+///
+/// | error of an update | applied? | retry? |
+/// |---|---|---|
+/// | `Unsatisfiable`, `TooFewReplicas`, `KeyTooLong`, `TooLarge` | no | after you fix the cause |
+/// | `Refused` | no | depends on the handler |
+/// | `Overloaded`, `NoRoom`, `NotServing` | no | later, or on another node |
+/// | `Unmet`, `Timeout`, `Unknown` | possibly | if it is idempotent |
+/// | `BadAnswer`, `Repeated` | yes, but the reply is lost | no |
+///
+/// A failed read is safe to retry, and a corrupt row never reads as "not found".
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     /// A quorum is greater than N. Nothing was done.

@@ -30,6 +30,9 @@ const READ_MAX: Duration = Duration::from_secs(10);
 type Answers<R> = Box<dyn FnMut(Option<Bytes>) -> Option<R> + Send>;
 
 /// A subscription to the result of a read, which yields a value whenever that result changes. Drop it to unsubscribe.
+///
+/// It yields the current result first, and may skip results, but never the latest. It survives the failure of other
+/// nodes, and ends when this node stops or the read is refused.
 #[must_use = "the answers come with `next`"]
 pub struct Watch<R> {
     /// An error if the request can never be answered.

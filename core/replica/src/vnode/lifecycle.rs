@@ -20,7 +20,8 @@ pub enum VnodeEvent {
     Started(StateOrigin),
     /// The delay of [`Ctx::tick_in`] has passed.
     Tick,
-    /// The vnode is dropped next. A crash or a panic drops it without this event.
+    /// The vnode is dropped next. A crash or a panic drops it without this event. Changes that it makes now are
+    /// kept only if the reason is [`Stopped`](CloseReason::Stopped).
     Closing(CloseReason),
 }
 

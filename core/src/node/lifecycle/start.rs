@@ -82,6 +82,114 @@ use tokio::sync::{mpsc, watch};
 const CALL_JOURNAL: &str = "running-calls";
 
 /// Collects the configuration and services of a node, and starts it.
+///
+/// Add the same services and background work to every node.
+///
+/// # Embedding a node
+///
+/// This program starts a node without `rondel-app`, and implements by hand the traits that `#[table]` would generate:
+///
+/// ```no_run
+/// use rondel_core::{
+///     Cluster,
+///     env::Env,
+///     message,
+///     node::NodeConfig,
+///     proto::{Msg, id::Actor},
+///     table::{Entry, Keyed, Read, Update},
+///     vnode::{BoxError, Ctx, Refusal, Registry, Storage},
+///     wire,
+/// };
+/// use std::collections::BTreeMap;
+///
+/// /// What is kept for one key: what each actor has counted.
+/// #[wire]
+/// #[derive(Default)]
+/// struct Count {
+///     by: BTreeMap<Actor, u64>,
+/// }
+///
+/// impl Entry for Count {
+///     const NAME: &'static str = "count";
+///
+///     fn merge(&mut self, other: Self) {
+///         for (actor, count) in other.by {
+///             let held = self.by.entry(actor).or_default();
+///             *held = count.max(*held);
+///         }
+///     }
+///
+///     fn messages(on: &mut Registry<Keyed<Self>>) {
+///         on.on::<Add>();
+///     }
+/// }
+///
+/// /// Adds to the counter, and replies with what one replica then sees.
+/// #[message(id = 1, reply = u64, write)]
+/// struct Add {
+///     amount: u64,
+/// }
+///
+/// impl Update<Count> for Add {
+///     fn update(add: &Msg<Self>, count: &mut Count, ctx: &mut Ctx<'_, Count>) -> Result<u64, Refusal> {
+///         let own = count.by.entry(ctx.actor()?).or_default();
+///         *own = own.checked_add(add.amount.to_native()).ok_or(Refusal::Because("the counter is full".into()))?;
+///         Ok(count.by.values().sum())
+///     }
+/// }
+///
+/// /// What a quorum of replicas sees.
+/// struct Total;
+///
+/// impl Read<Count> for Total {
+///     type Reply = u64;
+///
+///     fn read(self, count: &Count) -> u64 {
+///         count.by.values().sum()
+///     }
+/// }
+///
+/// #[tokio::main]
+/// async fn main() -> Result<(), BoxError> {
+///     let config = NodeConfig::new("data", "first");
+///     let cluster = Cluster::builder(Env::production(), config).table::<Count>(Storage::Durable).start().await?;
+///     cluster.serving().await?;
+///     let counts = cluster.table::<Count>();
+///     counts.update("visits", Add { amount: 1 }).await?;
+///     println!("{}", counts.get("visits", Total).await?);
+///     cluster.shutdown().await;
+///     Ok(())
+/// }
+/// ```
+///
+/// To form a cluster, give [`NodeConfig::listen`] and [`NodeConfig::bulk_listen`] fixed addresses. Set
+/// [`NodeConfig::origin`] to `Origin::Found` on the first node, and on the others to `Origin::Join` with its
+/// [`Cluster::join_token`]. Nodes that you add later need a [new token](crate::node::Operator::new_join_token).
+/// [`Resources`] has cache sizes that suit a machine.
+///
+/// # Faults in the application's callbacks
+///
+/// The node logs and counts each panic, blocking call and crash. A panic costs one call, given Rust's default of
+/// `panic = "unwind"`:
+///
+/// | a panic in | effect |
+/// |---|---|
+/// | an entity's call, timer or send | The turn is discarded, and the live state dropped. A timer or a send is retried. |
+/// | a table's update or read, an operation or a stage | The request is refused with the panic's text, and changes nothing. |
+/// | a vnode's command | The outcome of a write is unknown. A vnode with `Handoff` keeps its state, but a move may lose changes to keys that it had not named yet. Any other vnode is opened again. |
+/// | an index function | The write is refused. A value from a merge or another node is kept without index terms until the next start. |
+/// | a merge or a conversion | Requests for that key may fail. The replicas keep their rows. |
+/// | a task or a change handler | The call counts as failed, and is retried. |
+/// | a singleton or a worker | It starts again after a pause. |
+///
+/// **A table's functions, index functions and futures passed to [`Env::spawn`] must not block,** because they run on
+/// the node's own threads. Tasks, change handlers, singletons, background work and a register's operations have other
+/// threads, so a call that blocks delays no other. The node can't cancel it, and in a simulation it stops the test.
+///
+/// A stack overflow, an abort or a lack of memory ends the process, and the next start logs the calls that were
+/// running. After two crashes in a change handler or an operation for one key, the node puts that key off for ten
+/// minutes, and twice as long after each further crash. A new build ends the wait. A transaction does not repeat an
+/// operation whose node has died, but fails as unavailable.
 pub struct Builder {
     env: Env,
     config: NodeConfig,

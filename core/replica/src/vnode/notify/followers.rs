@@ -11,6 +11,32 @@ use rustc_hash::FxHashSet;
 use std::sync::Arc;
 
 /// Receives the changes of a service's rows on this node. Lanes call it, so its methods must be quick and never wait.
+///
+/// This follower collects the keys that an index must read again:
+///
+/// ```
+/// # mod rondel_core { pub use rondel_replica::*; pub use rondel_ring::ring; }
+/// use bytes::Bytes;
+/// use rondel_core::{local::{Follower, Following}, request::Service, ring::Position, vnode::Vnode};
+/// use std::{collections::BTreeSet, sync::{Arc, Mutex}};
+///
+/// struct StaleKeys(Mutex<BTreeSet<Bytes>>);
+///
+/// impl Follower for StaleKeys {
+///     fn follows(&self, key: &[u8]) -> bool {
+///         key.starts_with(b"post/")
+///     }
+///
+///     fn changed(&self, followed: &[(Position, Bytes)], _others: &[(Position, u64)]) {
+///         self.0.lock().unwrap().extend(followed.iter().map(|(_, key)| key.clone()));
+///     }
+/// }
+///
+/// // The follower is called until the result is dropped.
+/// fn follow<V: Vnode>(service: &Service<V>, stale: Arc<StaleKeys>) -> Following {
+///     service.local_rows().follow(stale)
+/// }
+/// ```
 pub trait Follower: Send + Sync + 'static {
     /// Returns whether the follower needs to know of changes to a key. The answer for a key must never change.
     fn follows(&self, key: &[u8]) -> bool;

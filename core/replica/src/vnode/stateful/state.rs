@@ -25,6 +25,11 @@ pub(super) const PAGE_ENTRIES: usize = 1024;
 ///
 /// Register it with [`Registry::state_in_memory`] or [`Registry::state_on_disk`], or write `#[vnode("name", state = Memory)]`.
 /// The [module's documentation](super::super) has an example.
+///
+/// A ring split gives each entry to the partition of its key. Entries that belong together must therefore share a
+/// [position](Vnode::position). A value may have 48 MiB, but commands wait while it is exported.
+///
+/// With replicas, equal values **must** have equal encodings, and removing a key needs a [marker](Registry::markers).
 #[doc(alias = "handoff", alias = "fold", alias = "encode_handoff_item")]
 pub trait Handoff: Vnode<Item = ()> {
     /// The state of one key.
@@ -192,7 +197,8 @@ impl<V: Handoff> Registry<V> {
 
     /// Lets core remove the values for which `is_marker` holds, once all replicas have had them for `NodeConfig::reap_after`.
     ///
-    /// A marker **must** mean the same to all commands as an absent key.
+    /// A marker **must** mean the same to all commands as an absent key. It stays while any member is down, and a move
+    /// or a restart of its partition's first owner begins the wait again. All nodes must have the same `reap_after`.
     ///
     /// # Panics
     /// At startup, if the replicas are not registered yet.
