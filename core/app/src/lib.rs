@@ -198,40 +198,12 @@ mod tables {}
 mod entities {}
 
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/building/background-work.md")]
-mod background_work {}
-
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/building/transactions.md")]
-mod transactions {}
-
-#[cfg(doctest)]
 #[doc = include_str!("../../../docs/building/deploying.md")]
 mod deploying {}
 
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/building/operating.md")]
-mod operating {}
-
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/building/core-in-detail.md")]
-mod core_in_detail {}
-
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/building/changing-types.md")]
-mod changing_types {}
-
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/building/handlers.md")]
-mod handlers {}
-
-#[cfg(doctest)]
 #[doc = include_str!("../../../docs/building/vnodes.md")]
 mod vnodes {}
-
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/building/wire-types.md")]
-mod wire_types {}
 
 #[cfg(doctest)]
 #[doc = include_str!("../../../README.md")]

@@ -28,15 +28,23 @@ mod vnodes;
 mod words;
 
 #[test]
-fn the_guide_shows_exactly_the_files_of_its_example() {
+fn the_guide_shows_or_links_each_file_of_its_example_and_has_no_other_code() {
     let guide = include_str!("../../../docs/building/building-on-core.md");
     let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/examples/tea-time")).unwrap();
-    let files: Vec<_> = files.map(Result::unwrap).collect();
 
-    for file in &files {
+    let mut shown = 0;
+    for file in files.map(Result::unwrap) {
+        let name = file.file_name().into_string().unwrap();
         let code = std::fs::read_to_string(file.path()).unwrap();
-        let listing = format!("`src/{}`:\n\n```rust\n{code}```", file.file_name().display());
-        assert!(guide.contains(&listing), "the guide lacks {listing}");
+        if guide.contains(&format!("`src/{name}`:\n\n```rust\n{code}```")) {
+            shown += 1;
+        } else {
+            assert!(guide.contains(&format!("/examples/tea-time/{name})")), "the guide lacks {name}");
+        }
     }
-    assert_eq!(guide.matches("```rust").count(), files.len());
+
+    let first_program = include_str!("processes/first_program.rs").split_inclusive('\n');
+    let first_program: String = first_program.filter(|line| !line.starts_with("#[path")).collect();
+    assert!(guide.contains(&format!("```rust\n{first_program}```")));
+    assert_eq!(guide.matches("```rust").count(), shown + 1);
 }

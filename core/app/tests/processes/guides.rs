@@ -8,7 +8,6 @@ use tokio::process::Command;
 const PROGRAM: &str = "tea-time";
 const BUILDING: &str = include_str!("../../../../docs/building/building-on-core.md");
 const DEPLOYING: &str = include_str!("../../../../docs/building/deploying.md");
-const OPERATING: &str = include_str!("../../../../docs/building/operating.md");
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_commands_of_the_guides_succeed_in_their_order() {
@@ -23,28 +22,26 @@ async fn the_commands_of_the_guides_succeed_in_their_order() {
         run(&line, &starts[0].data, dir.path()).await;
     }
 
+    let restored =
+        Start::new(PROGRAM, &dir, "restored", ["--found", "1"], &["--for-restore", "--api", &apis[4]]);
+    let mut restored_node = None;
     let mut added = None;
     for line in commands(DEPLOYING, "tea-time ") {
-        let printed = run(line, &starts[0].data, dir.path()).await;
+        if line.ends_with(" --for-restore") {
+            restored_node = Some(restored.node());
+            continue;
+        }
+
+        let node = if line.contains(" restore ") { &restored } else { &starts[0] };
+        let printed = run(line, &node.data, dir.path()).await;
         if line.ends_with(" token") {
             let start = Start::new(PROGRAM, &dir, "four", ["--join", printed.trim()], &words[3]);
             added = Some(start.node());
             start.until_all_are_up(4).await;
         }
     }
-    assert!(added.is_some());
 
-    let restored =
-        Start::new(PROGRAM, &dir, "restored", ["--found", "1"], &["--for-restore", "--api", &apis[4]]);
-    let mut restored_node = None;
-    for line in commands(OPERATING, "tea-time ") {
-        if line.ends_with(" --for-restore") {
-            restored_node = Some(restored.node());
-        } else {
-            let node = if line.contains(" restore ") { &restored } else { &starts[0] };
-            run(line, &node.data, dir.path()).await;
-        }
-    }
+    assert!(added.is_some());
     assert!(restored_node.is_some());
     assert!(run(&format!("curl {}/seats/window", apis[4]), &restored.data, dir.path()).await.contains("ada"));
 }

@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a failed step fails the test")]
 
+#[expect(dead_code, clippy::print_stdout, reason = "the guide shows this program, which must compile")]
+mod first_program;
 mod guides;
 mod harness;
 mod members;

@@ -61,8 +61,17 @@ fn the_store_refills_a_corrupt_file() {
 
 #[test]
 fn the_vnode_of_the_starter_project_is_that_of_the_guide_and_survives_its_handoff() {
+    let guide = include_str!("../../../../docs/building/vnodes.md");
     let source = include_str!("../../../../cli/src/commands/new/vnode/lib.rs.txt");
-    assert!(include_str!("../../../../docs/building/vnodes.md").contains(source));
+    let main = include_str!("../../../../cli/src/commands/new/vnode/main.rs.txt");
+    let test = include_str!("../../../../cli/src/commands/new/vnode/handoff.rs.txt");
+    assert!(guide.contains(source));
+
+    let project = format!("{main}{test}").replace("NAME_OF_CRATE", "stats");
+    for block in guide.split("```rust,ignore\n").skip(1) {
+        let excerpt = block.split("```").next().unwrap();
+        assert!(project.contains(excerpt), "the starter project lacks {excerpt}");
+    }
 
     check_handoff_against::<starter::Stats, _, _>(
         1,
