@@ -4,8 +4,8 @@
 //! any subset is a valid schedule, which allows shrinking. [`Schedule::play`] applies it to a
 //! [`TestCluster`](super::TestCluster). Overlapping faults on one link, disk or node combine.
 //!
-//! The fault model is that of docs/internals/protocols.md: [`Schedule::destroys`] names the nodes whose stores a schedule may
-//! destroy, so that a checker knows which writes must survive.
+//! The fault model is that of docs/internals/replication.md: [`Schedule::destroys`] names the nodes whose stores a schedule
+//! may destroy, so that a checker knows which writes must survive.
 
 mod draw;
 mod play;

@@ -6,7 +6,7 @@
 //! The rebuild waits for owners that are down. A range with keys that no owner has stays lost, and is reported
 //! until an operator accepts the loss ([`evidence`]).
 //!
-//! Rows that this node held as a fallback are lost, as with a lost disk (docs/internals/protocols.md, fault model).
+//! Rows that this node held as a fallback are lost, as with a lost disk (docs/internals/replication.md, fault model).
 //!
 //! Single corrupt rows are repaired in the same way. Whichever replica arrives first, the row counts as complete only after
 //! every other owner has been queried, because the first may be a newer write that has never seen the corrupt one.

@@ -1,9 +1,9 @@
 //! A pure model of the writes to each key in a pair run, and of the responses that are valid.
 //!
-//! Each key has one sequential writer, so it has few versions, and the model knows which ones each write replaced. A
-//! response must reflect every write that was acknowledged before the request, as long as a node with that write is
-//! reachable. A write acknowledged by d replicas may be missing only if d of the nodes that can hold it are unreachable
-//! or have since lost their disks (docs/internals/protocols.md, the fault model).
+//! Each key has one sequential writer, so it has few versions, and the model knows which ones each write replaced. A response
+//! must reflect every write that was acknowledged before the request, as long as a node with that write is reachable. A write
+//! acknowledged by d replicas may be missing only if d of the nodes that can hold it are unreachable or have since lost their
+//! disks (docs/internals/replication.md, the fault model).
 
 use super::few::BitSet;
 use crate::sim::history::SiblingId;
