@@ -138,6 +138,16 @@
 //!
 //! The default feature `riak` adds the messages of Riak's client protocol to [`proto`]. Disable it to compile faster if
 //! you don't need them.
+//!
+//! # The source
+//!
+//! Contributors find the running node in `node/`. There, `lifecycle/` starts and stops it, `membership/` joins and leaves,
+//! `consensus/` drives the Paxos log, `planner/` and `availability/` judge changes of members, `peers/` talks to the other
+//! members, and `reports/` has the views for operators. `gc/` collects tombstones, and `maintenance/` runs timers and
+//! migrations.
+//!
+//! A new message between nodes gets a handler in `node/peers/handlers.rs`. A new background worker runs under `Env::worker`,
+//! and starts in `node/lifecycle/workers.rs`.
 
 pub mod backup;
 #[doc(hidden)]

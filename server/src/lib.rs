@@ -3,6 +3,24 @@
 //! Each has a listener with resource limits, and translates its messages to a common layer of operations. That layer is
 //! the only path to the node's [`services`]: `rondel-kv`, `rondel-dt` and any that the node registers. Nothing here
 //! prints, reads the environment or parses the configuration.
+//!
+//! Every request passes `admission/`, and then runs as one of the `operations/`. The other modules serve absent users
+//! (`feeds/`, `webhooks/`, `s3_delivery/`, `delegation/`) and operators (`backup/`, `links/`, `cleanup/`, `audit/`).
+//! `http/openapi.json` and `proto/schema/` describe the two APIs.
+//!
+//! # Where to add
+//!
+//! * An operation: an `Operation` in `operations/`, which each API translates into.
+//! * A permission: a `Permission` in `rondel-access`, which an operation or an admin route then requires.
+//! * A protocol: a directory here, and an entry in `interfaces.rs`. `rondel-node` opens it in `starting.rs`, and has the key
+//!   of its address in `config/keys.rs`.
+//! * A kind of data: a crate on `rondel-buckets` with a `BucketService`, both registered in `services.rs` of `rondel-node`.
+//!   `xtask/scenarios/tests/server/notes.rs` is an example.
+//! * Work for an absent user: a `WorkKind` in `delegation/`, and its row in
+//!   `cli/tests/acceptance/withdrawn_access/delegated_work.rs`.
+//!
+//! A new admin route that changes something, or a new bucket property, also needs a row among the simulator's actions, in
+//! `xtask/sim/src/sim/combined/swarm/actions.rs`.
 
 #[doc(hidden)]
 pub mod accept;

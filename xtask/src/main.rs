@@ -2,6 +2,17 @@
 //!
 //! The checks come in three tiers: [`test`](mod@test), [`ci`] and [`soak`]. Tasks that link the product's crates live in
 //! `xtask/sim` and `xtask/bench`, and [`forward`] runs them.
+//!
+//! The other directories of `xtask` hold the tests that span crates:
+//!
+//! * `core-scenarios` and `scenarios`: scripted tests on simulated clusters, of core and of the crates above it.
+//! * `sim`: the seeded workloads, their checkers, and the fuzzer. A new service gets a `Workload` in its
+//!   `combined/workloads/`.
+//! * `history` and `models`: checkers of histories, and exhaustive models in a workspace of their own.
+//! * `bench`, `load` and `bare`: benchmarks on real processes, a client for other stores, and a server without a store.
+//! * `netns`, `kubernetes`, `packages` and `web`: real nodes in network namespaces, the Helm chart, the Debian package and
+//!   the image, and the clients' web examples.
+//! * `released`: programs that were written against earlier releases.
 
 #![forbid(unsafe_code)]
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]

@@ -22,6 +22,15 @@
 //! 6. `anti_entropy/`: the comparison of hash trees.
 //! 7. `request/register/` and `reindex.rs`: CASPaxos rounds, and index upkeep.
 //!
+//! `table/` is the simpler interface for services that only merge entries. `origin.rs` and `arrival/` stop late attempts of
+//! writes, and `overload/` bounds the reactions to slowness.
+//!
+//! # Where to add
+//!
+//! * An operation on a key's rows: an `Op` in `vnode/lane/job.rs`, and its function in `vnode/work/`.
+//! * A reason to fetch remote rows: a `TransferKind` in `handoff/transfer.rs`.
+//! * The state of a subsystem: a struct in `dispatch/subsystems.rs`.
+//!
 //! The tests that need whole nodes are in `rondel-core`, in `src/replica_tests/`.
 
 #![expect(rustdoc::private_intra_doc_links, reason = "hidden modules are documented for contributors")]
