@@ -10,7 +10,8 @@
 //!
 //! A request that a proxy holds back arrives as a new one, and only the fence of a later attempt stops it. So it can still
 //! undo a later write if its client does not number its attempts, or if the key has no room for the fence. And after a lost
-//! reply, a put or a delete can take effect twice within its call. Only a record of every first attempt could prevent that.
+//! reply, a put or a delete can take effect twice within its call. Only a record of every first attempt could prevent that. A
+//! transaction leaves no fence, and relies on its idempotency key.
 
 use crate::env::{Env, STALL_MIN, StallDetector, StallPeriod};
 use rondel_proto::id::{Hlc, RequestId};

@@ -7,8 +7,8 @@
 //! With bounded fallback lists, only a partition's possible holders are queried, and only they can block it.
 //!
 //! The grace period outlasts old writes in flight. The rounds find a fallback that was cut off with the old value, and would
-//! hand it off after the key was written again. They ask about each key: a count of hints would be cheaper, but a busy
-//! cluster always has a hint somewhere. `xtask/scenarios/tests/kv/forgetting.rs` replays these cases.
+//! hand it off after the key was written again. `xtask/scenarios/tests/kv/forgetting.rs` replays both cases. The rounds ask
+//! about each key: a count of hints would be cheaper, but a busy cluster always has a hint somewhere.
 //!
 //! Each round scans everything that is due. The first round records only the items that were refused. The second treats the
 //! others as approved if they were due then and have not changed.

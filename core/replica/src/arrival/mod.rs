@@ -5,7 +5,7 @@
 //! clocks differ. A coordinator that holds a later timestamp can't tell the two apart, so it asks the first node, which knows
 //! how long the request has waited and whether it still does.
 //!
-//! If the request has waited for longer than a client's least patience, and the later timestamp lies within the rest of that
+//! If the request has waited for longer than `CLIENT_PATIENCE_MIN`, and the later timestamp lies within the rest of that
 //! wait, the write keeps its own. Otherwise the first node raises it, or else a put that directly follows one through a node
 //! with a fast clock would be lost. A forwarded copy whose call has ended gets no answer, and writes nothing.
 //!

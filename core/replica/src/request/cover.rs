@@ -5,8 +5,8 @@
 //! writes and hints have not reached (`replica_lag`).
 //!
 //! Otherwise all live owners answer, and enough of them must be complete to intersect every write quorum. An owner that has
-//! lost rows does not count: it may have been the only remaining one with a delete. The plan also fails if a member that is
-//! down held hints for two owners, for all owners that can respond, or for one owner while another is down.
+//! lost rows does not count, since it may have lost a delete that another owner has missed. The plan also fails if a member
+//! that is down held hints for two owners, for all owners that can respond, or for one owner while another is down.
 //!
 //! A query treats one silent member as down, if each partition has an owner that has missed nothing. Without that owner, the
 //! silent member could have acknowledged a write alone. Scans and backups wait until the member answers or is marked down.

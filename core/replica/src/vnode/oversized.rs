@@ -6,8 +6,8 @@
 //!
 //! Only a row's lane records its size. A scan could otherwise record a row that has shrunk since it was read.
 //!
-//! A row beyond that limit can be read only on a node that has it. A link skips it, and a backup reports it like a corrupt
-//! one.
+//! A row beyond that limit can be read only on a node that has it. A link skips it. A backup skips it and names its key, as
+//! for a corrupt row, but the backup of an application on core fails.
 
 use super::{
     fetch::FetchOptions,

@@ -3,8 +3,8 @@
 //! An item that every owner has on disk meets any quorum, and needs no tally, timer or hint. In every other case the write
 //! continues as an ordinary [`QuorumWrite`] of the same item, so its message never runs twice.
 //!
-//! A load without a coordinator, as in a restore, would be faster, but no node would remember the request. After a lost
-//! reply, its retry could bring back a value that another client has replaced.
+//! In a load without a coordinator, as in a restore, no node would remember the request. After a lost reply, its retry could
+//! bring back a value that another client has replaced.
 //!
 //! Ordinary writes share datagrams and syncs too, but keep their own messages, since a common reply waits for the slowest
 //! row.
