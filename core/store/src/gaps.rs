@@ -7,6 +7,9 @@
 //!
 //! A salvaged file also records exactly which keys it has lost. Replicas that have lost different rows of one part can
 //! then prove that together they have all of it.
+//!
+//! In a lost range every incoming replica is written, even if an equal row is in memory: that may have come from the
+//! lost file.
 
 use super::{RowKey, TableId, files::FILES_MAX};
 use parking_lot::RwLock;

@@ -5,7 +5,7 @@
 //! Reads do not block either: [`Store::peek`] answers from memory, or reports that the row must be fetched with
 //! [`Store::read`].
 //!
-//! Rows are ordered by table, ring position and key, never by partition number (docs/internals/storage.md). The store treats
+//! Rows are ordered by table, ring position and key, never by partition number, so a ring split moves none. The store treats
 //! values as opaque bytes; [`row`] defines their format.
 
 mod cache;

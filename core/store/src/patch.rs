@@ -3,6 +3,8 @@
 //! The body of a row with a tail is `base | tail | tail length (4)`. A patch is `base length (4)` followed by the row
 //! without its base. It is stored beside a value pointer to an earlier, whole version of the row that has the same base.
 //! Each patch replaces the previous one, so a read needs one log record. The row's checksum covers the reassembled row.
+//!
+//! A patch keeps its base's segment alive, until garbage collection writes the row whole.
 
 use crate::row::{self, RowTag, Share};
 use bytes::Bytes;

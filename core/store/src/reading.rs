@@ -1,6 +1,7 @@
 //! Read error classification: a bad sector, a process limit, or a failure of the whole disk.
 //!
-//! Only the last stops the store. A failed write or fsync always does, because earlier writes may be lost with it.
+//! Only the last stops the store. A failed write or fsync always does, because earlier writes may be lost with it:
+//! the operating system drops the data of a failed fsync, and the next one succeeds without it.
 
 use super::{StoreError, log::values::NotNow};
 use rondel_env::File;

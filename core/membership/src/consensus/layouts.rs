@@ -1,4 +1,4 @@
-//! Committed schema versions in the cluster state (docs/internals/storage.md).
+//! Committed schema versions in the cluster state.
 //!
 //! Each service that has had a rolling schema upgrade has an internal property set that lists its committed versions,
 //! oldest first. A node that was down learns from it in which order the versions were numbered.

@@ -2,6 +2,9 @@
 //!
 //! The count of a node's latest known run is kept apart from that of earlier runs. A running node can thus learn how
 //! far its store had got before this start, regardless of what it has reported since.
+//!
+//! A count never decreases. Otherwise the start of an old copy would erase the evidence, and its next start go
+//! undetected.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rondel_proto::id::StoreId;

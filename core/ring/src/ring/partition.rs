@@ -1,7 +1,7 @@
 //! Partitions: equal ranges of the ring, selected by the top `k` bits of a position.
 //!
 //! A partition's index is meaningful only with its [`Bits`], and nothing durable is keyed by it. Splitting every
-//! partition in two changes the indexes and moves no key (docs/internals/storage.md).
+//! partition in two changes the indexes and moves no key.
 
 use rondel_proto::{id::Position, wire};
 use std::{fmt, ops::RangeInclusive};

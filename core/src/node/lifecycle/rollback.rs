@@ -1,4 +1,4 @@
-//! Rollback detection: checks that the store still has every write that it acknowledged (docs/internals/storage.md).
+//! Rollback detection: checks that the store still has every write that it acknowledged.
 //!
 //! A data directory looks intact after it was restored to an older state, or after its file system lost synced data.
 //! Every member therefore persists the highest batch count that it has seen for each store, and a starting node listens
@@ -8,6 +8,9 @@
 //!
 //! The node then adds an offset, its *lead*, to its batch count. Otherwise every later start would detect the same
 //! rollback.
+//!
+//! For example, A and B have a write that C has missed, and A's directory is replaced by a copy from before it. Without
+//! this check, a read of A and C would return "not found".
 
 use crate::{
     cause::Cause,

@@ -454,6 +454,7 @@ impl Machines {
                 passed.remove(node);
             }
             // If an earlier run keeps answering at the address, the latest run is an unreachable clone elsewhere.
+            // The member then counts as down, or reads would wait for its hints forever.
             let is_out = passed.get(node).is_some_and(|since| is_out(*since, now));
             let up = alive && !is_out && peer.services.as_ref().is_none_or(|services| !services.is_empty());
             if up && !peer.up {

@@ -4,6 +4,9 @@
 //! one is therefore compressed against a sample of the records before its segment, and stays readable on its own.
 //!
 //! The sample follows both copies of the segment header, as `checksum (4) | length (2) | sample`, little-endian.
+//!
+//! A compressed record's checksum covers the dictionary too. Otherwise a torn or stale one would expand the record to a
+//! row that was never written.
 
 use super::record::Seed;
 use bytes::Bytes;

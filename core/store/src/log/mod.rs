@@ -3,8 +3,10 @@
 //! Batches are numbered consecutively across all incarnations of the store. They are written by group commit: each
 //! group ends in a commit record, the seal, and takes one fsync. A segment is reused once its batches are flushed and
 //! it holds no live values ([`Segments`](segment::Segments)). On open, [`recovery`] replays the unflushed batches into
-//! a memtable or the data files and starts a new segment. The log never appends to a segment of an earlier incarnation
-//! (docs/internals/storage.md).
+//! a memtable or the data files and starts a new segment. The log never appends to a segment of an earlier incarnation,
+//! since recovery would stop at its torn record and miss the acknowledged writes behind it.
+//!
+//! The log does not use `O_DIRECT`, which saved no more than the noise and made fresh values cost a disk read.
 
 pub(super) mod bases;
 mod correction;

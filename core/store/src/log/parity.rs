@@ -5,6 +5,9 @@
 //! the stale contents of a reused file.
 //!
 //! The parity has no checksum, and may be torn or absent. A repair counts only if all records then pass their own.
+//!
+//! Parity repairs any damage within one page, or a burst of up to 2 KiB across two, but not damage in two places. It
+//! costs 4 KiB for each group that fills a page.
 
 use super::{
     dictionary::Dictionary,

@@ -15,6 +15,10 @@
 //! Both paths end with one transaction per data file. No segment in any file's checkpoint is reused before the last of
 //! these commits, so an interrupted recovery loses nothing. Its new segment may appear in only some checkpoints, or in
 //! none, so the next incarnation takes a number above all that have been used.
+//!
+//! Replay never continues behind a loss. If the lost group had a row with its index entries, and a later group rewrote
+//! the row alone, no query would find it. Nor does the log list each batch's keys to confine a loss, because a batch
+//! also changes index entries and markers at other positions.
 
 use super::{
     correction::correct_bit,

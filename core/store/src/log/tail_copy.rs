@@ -3,6 +3,10 @@
 //! The format is `end (8) | last batch (8) | records | checksum (4)`, little-endian. It is masked, so that no release
 //! finds seals in it. A copy is written only after its records are synced, so it also proves that they were durable.
 //! Later groups leave it true, since they only append, until they overwrite it.
+//!
+//! Without the copy, a block that goes bad long after the node's last write would pass for a torn tail. Copying in
+//! every commit would double the pages that a small group writes. So the log copies after a second, at a clean stop and
+//! on leaving a segment, if the disk has room.
 
 use super::{parity::xor, record::Seed, segment::PAGE_BYTES};
 

@@ -3,6 +3,9 @@
 //!
 //! All this runs in the flush task. Only that task renames data files and frees segments, so the store's own changes never
 //! look like a deletion. The log writer checks its segment itself, before each acknowledgement.
+//!
+//! Syncs of a deleted file still succeed. So after a cleanup job has emptied `store/log` on all nodes, every later
+//! write would be acknowledged, and lost at the next crash.
 
 use super::Log;
 use crate::{

@@ -3,6 +3,9 @@
 //! redb does not verify pages when it reads them, can't continue a scan after a corrupt page, and refuses a whole file
 //! after one bad sector. This reader walks the B-trees of the last durable commit, checks each page against the
 //! checksum in its parent, and skips only what it can't read.
+//!
+//! It corrects a single flipped bit by trying each against the checksum. Replicas often have identical blocks, so a
+//! rebuild can't be relied on for that.
 
 use crate::{
     StoreError,

@@ -1,6 +1,9 @@
 //! The completeness rule of a rebuild: each key that this node has lost must have been intact on another owner.
 //!
 //! Losses are compared by key range, so owners that have lost different rows of one range complete each other.
+//!
+//! Without this rule, three owners that lose the same file would each read the other two, and its keys would be "not
+//! found".
 
 use super::Piece;
 use crate::{

@@ -5,6 +5,10 @@
 //! of core needs no special case, and only the application's functions see current items. Such a service is registered
 //! twice on the same rows: with current items, and with *former* ones. [`in_use`] selects one for a topology. A request
 //! that began with the other is refused, as after an ownership change.
+//!
+//! The switch is one entry that raises every partition version. If each node switched by itself, one that is behind
+//! could ask for a digest in the old schema, find its old row equal, and answer without a new field. The switch needs
+//! all members up, since no hint could be delivered to one that returns with the old program.
 
 use super::{
     layouts::{Convert, Downgrade},
