@@ -5,6 +5,8 @@
 //! persists the addition: as a list of key hashes per flush, or as the whole bit array once the lists are long. The
 //! persisted filter has a checksum and records the last batch it covers. If it is corrupt or out of date, or its
 //! size has changed, the file does without one until it is converted.
+//!
+//! The filter is no dependency's, since an upgrade must never change the positions of its bits.
 
 mod kept;
 

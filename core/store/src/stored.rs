@@ -2,7 +2,8 @@
 //!
 //! A large value stays in the log segment that made it durable, and memtables and data files hold a value pointer
 //! ([`Place`]). A flush thus writes only keys and pointers, many to a page. A value is rewritten only when its segment
-//! is garbage-collected ([`collector`](super::log_store)). [WiscKey]
+//! is garbage-collected ([`collector`](super::log_store)). The cost is random log reads during a scan in key order.
+//! [WiscKey]
 //!
 //! In a data file, the values of a row table are stored verbatim unless they start with [`ESCAPE`], which is never a
 //! row tag. The next byte then says what follows. Values of other tables are always verbatim.

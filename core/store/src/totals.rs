@@ -3,6 +3,8 @@
 //! A key prefix (family) is the start that a group of keys shares, such as a bucket's. Each data file updates its
 //! totals in the same transaction as its rows. Writers supply the deltas for memtables, as they do for
 //! [`sums`](super::hash_tree).
+//!
+//! Totals are derived from rows, because counting writes would count a retry twice, and an expired value forever.
 
 use super::{
     TableId,

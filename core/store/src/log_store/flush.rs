@@ -1,4 +1,8 @@
 //! Memtable flush: writes folded memtables to the data files.
+//!
+//! A flush hurries when either memory or the log is nearly full, since rows of 1 KiB fill the log first. Otherwise it
+//! yields the CPU every few rows and writes in small steps: a time slice of milliseconds, a megabyte of scattered pages
+//! or a needless fsync would each raise the p99 of puts.
 
 use super::{Log, SHORTAGE_PAUSE, Taking, full_merge::FULL_MERGE_MARK, upkeep::Upkeep};
 use crate::{

@@ -5,6 +5,9 @@
 //!
 //! This module tracks what remains. The work is done by [`merging`](super::merging), [`upkeep`](super::upkeep) and the
 //! [`collector`](super::collector), oldest data first, so that a full merge that restarts makes progress all the same.
+//!
+//! The new segment has an empty dictionary, because a dictionary is a sample of earlier records. A scheduled merge
+//! leaves the log alone while a rewrite would cause writes to be refused. A requested one may use the disk's reserve.
 
 use super::{Log, upkeep::Upkeep};
 use crate::{

@@ -2,6 +2,8 @@
 //!
 //! Each merge step is a task that reads immutable files and writes a new one. The flush task starts the steps and
 //! commits their results between flushes, so it remains the only writer of the data files.
+//!
+//! Merges may use the disk's reserve, since only they free the space of removed rows.
 
 use super::{Log, Taking, idle::Load};
 use crate::{

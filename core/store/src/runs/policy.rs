@@ -3,6 +3,9 @@
 //! Size-tiered merging rewrites a row once each time its run grows fourfold, and leaves up to three runs per tier.
 //! Flushes measure the rows that they replace or remove, so only those cause merges of all runs. That estimate uses
 //! uncompressed sizes, and omits overwritten index entries.
+//!
+//! The price of tiers over levels is that a scan seeks in every run. All runs are merged once a third of their bytes
+//! are garbage, or less on an idle or full store.
 
 use super::set::{Run, RunSet};
 use std::{ops::Range, sync::atomic::Ordering::Relaxed};

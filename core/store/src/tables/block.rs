@@ -3,6 +3,8 @@
 //! A block is `checksum (4) | length (4) | LZ4 data`, little-endian. The checksum covers the B-tree key too, which also
 //! serves as the LZ4 dictionary. The data expands to `length` bytes of rows, each `key length | value length | key |
 //! value`. A length takes one byte if it is below 255, and is otherwise 255 followed by four bytes.
+//!
+//! A lookup that falls between two blocks verifies both, so that a corrupt key never makes a row look absent.
 
 use lz4_flex::block::{compress_into_with_dict, decompress_with_dict, get_maximum_output_size};
 

@@ -2,6 +2,8 @@
 //!
 //! The unit of loss is a block or, in an uncompressed file, a leaf page. Every row of the last durable commit is either
 //! copied, or lies in a lost key range that the new file records in the same commit.
+//!
+//! A file that is missing or truncated, or whose header or list of tables is unreadable, loses all its rows.
 
 use super::{
     FORMAT_KEY, FORMAT_MAX, Layout, META, Tables, block,
