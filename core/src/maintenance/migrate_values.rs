@@ -1,6 +1,7 @@
 //! Schema migration of registers and tasks: rewrites values of earlier shapes, so that a later program can drop their types.
 //!
-//! A ballot identifies a register's value, so a replica can't convert its row alone. Each rewrite is a Paxos round.
+//! A ballot identifies a register's value, so a replica can't convert its row alone. Each rewrite is a Paxos round. It
+//! keeps the token, or it would fail a holder's compare-and-set.
 
 use crate::{
     caspaxos::message::MIGRATE,

@@ -5,8 +5,8 @@
 //! Reads do not block either: [`Store::peek`] answers from memory, or reports that the row must be fetched with
 //! [`Store::read`].
 //!
-//! Rows are ordered by table, ring position and key, never by partition number, so a ring split moves none. The store treats
-//! values as opaque bytes; [`row`] defines their format.
+//! Rows are ordered by table, ring position and key, never by partition number, so a ring split moves none. The store
+//! treats values as opaque bytes; [`row`] defines their format.
 
 mod cache;
 #[cfg(feature = "testing")]

@@ -1,5 +1,5 @@
 //! Chooses the shape in which a register's value or a task is stored, from what the cluster has committed and what the
-//! members can read (docs/internals/schemas.md).
+//! members can read.
 
 use super::Shared;
 use crate::{

@@ -2,6 +2,9 @@
 //!
 //! Core can't compare two index functions. So an index without a version counts as changed in every new build of the
 //! program, and is refreshed once on each node.
+//!
+//! A replica marks a row that it can't decode, refuses queries while it has one, and indexes it at its next start.
+//! Otherwise it would answer without the new values, even after its upgrade.
 
 use super::service::{ErasedService, facts_table};
 use crate::{env::Env, store::RowKey};

@@ -2,9 +2,9 @@
 //! and everything that is derived from their rows.
 //!
 //! A flush looks up the row that each write replaces. The leaf hashes, totals and live values are therefore exact
-//! whatever writers report, and replaying a write changes nothing. One wrong report could free a segment that still holds
-//! a value. Filters answer for new keys, and the block of an
-//! overwritten row is usually in the page cache, because the writer has just read it.
+//! whatever writers report, and replaying a write changes nothing. One wrong report could free a segment that still
+//! holds a value. Filters answer for new keys, and the block of an overwritten row is usually in the page cache,
+//! because the writer has just read it.
 
 use super::{Layout, Tables, Transaction, counting::RowDeltas, guarded};
 use crate::{

@@ -1,4 +1,4 @@
-//! An application's second release: changed registers, operations, tasks and indexes (docs/internals/schemas.md).
+//! An application's second release: changed registers, operations, tasks and indexes.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

@@ -1,8 +1,10 @@
 //! Keeps a query away from the nodes whose program has not indexed its field, as during a rolling upgrade.
 //!
-//! Such a node would answer with an empty page. Core can't list the fields of an index function, so the coordinator sends
-//! a *witness*: one of its own items that has the field. The peer says whether its function gives the item that field too.
-//! A coordinator without a witness asks the peer for evidence instead, and skips the peer if that settles nothing.
+//! Such a node would answer with an empty page. Core can't list the fields of an index function, so the coordinator
+//! sends a *witness*: one of its own items that has the field. The peer says whether its function gives the item that
+//! field too. A coordinator without a witness asks the peer for evidence instead, and skips the peer if that settles
+//! nothing. The peer counts if it has the same index function, has an entry in the field, or sends all its items and
+//! none matches.
 
 use super::{Asking, Serving, ask};
 use crate::{

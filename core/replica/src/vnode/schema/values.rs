@@ -1,7 +1,19 @@
-//! The shapes of the values in registers and tasks (docs/internals/schemas.md).
+//! The shapes of the values in registers and tasks.
 //!
 //! Unlike a table's row, a value carries its shape hash. So replicas store and vote on values that they can't read, and
 //! no value is read as another shape. The types share [`Layouts`] and its cluster-wide commit with tables.
+//!
+//! The cluster state lists the shapes under `NAME/values`, because earlier releases compare an entry under `NAME` with
+//! the shape of the service's rows. `xtask/core-scenarios/tests/releases/` has the counterexamples of these rules:
+//!
+//! * Before the commit, a write stores the earlier shape, and is refused unless the round trip gives the same bytes.
+//!   Otherwise an old node can't read the value, or an acknowledged field is lost.
+//! * A value without a conversion back is not written while a member's last handshake lacks its shape.
+//! * A program that reads fewer shapes than the data directory lists scans the rows, and refuses to start on such a
+//!   value.
+//! * A worker claims only tasks whose shape it reads, or old nodes would use up the attempts of new tasks.
+//! * A transaction's prepare carries an operation as plain bytes, so both ends of a connection check that operation's
+//!   shape too. Otherwise an old coordinator could read a deposit's new field as its amount.
 
 use super::{
     earlier_value::EarlierValue,
