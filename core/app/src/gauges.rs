@@ -78,7 +78,7 @@ fn set_backlog(kind: &'static str, backlog: &EntityBacklog) {
 pub(crate) fn set_backup_age(node: &Cluster, recorder: &PrometheusRecorder) {
     let Some(began_ms) = node.last_backup_ms() else { return };
     with_local_recorder(recorder, || {
-        describe_gauge!(BACKUP_AGE, "time since the last complete backup began");
+        describe_gauge!(BACKUP_AGE, "Age of the last complete backup; absent without one");
         gauge!(BACKUP_AGE).set(Duration::from_millis(node.env().unix_ms().saturating_sub(began_ms)));
     });
 }

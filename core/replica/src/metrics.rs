@@ -1,7 +1,8 @@
 //! Metrics of core: their names, units and descriptions.
 //!
 //! Names are `rondel_core_<noun>_<unit>`; labels have few values (services, operations, outcomes). Each node has its
-//! own recorder: nothing here is global, so that many nodes can run in one process.
+//! own recorder: nothing here is global, so that many nodes can run in one process. The descriptions are also the text of
+//! `docs/reference/metrics.md`.
 
 mod entities;
 mod feeds;
@@ -14,10 +15,7 @@ mod workers;
 
 use crate::store::{RunMetrics, StoreMeters, ValueLogMetrics};
 use feeds::FeedMetrics;
-use metrics::{
-    Counter, Gauge, Histogram, Recorder, Unit, counter, describe_counter, describe_histogram, gauge,
-    histogram,
-};
+use metrics::{Counter, Gauge, Histogram, Recorder, Unit, counter, gauge, histogram};
 use rondel_spool::MemoryMetrics;
 use rondel_transport::meters::RelayMetrics;
 use std::{sync::Arc, time::Duration};
@@ -184,8 +182,24 @@ pub struct Metrics {
 
 impl Metrics {
     pub fn new(recorder: &SharedRecorder, services: &[&'static str]) -> Self {
+        let quorum_reads = |path: &'static str| {
+            counter!(description: "quorum reads coordinated: fast if the first R owners agreed, else full",
+                unit: Unit::Count, "rondel_core_quorum_reads_total", "path" => path)
+        };
+        let bulk_writes = |path: &'static str| {
+            counter!(description: "writes of bulk loads, by how they were replicated",
+                unit: Unit::Count, "rondel_core_bulk_writes_total", "path" => path)
+        };
+        let delta_writes = |outcome: &'static str| {
+            counter!(description: "replica writes sent as deltas, by whether the replica applied them or needed the whole item",
+                unit: Unit::Count, "rondel_core_delta_writes_total", "outcome" => outcome)
+        };
+        let partition_queries = |asked: &'static str| {
+            counter!(description: "pages of index queries on one partition, by whether only its owners or all members were asked",
+                unit: Unit::Count, "rondel_core_partition_queries_total", "asked" => asked)
+        };
+
         metrics::with_local_recorder(recorder.as_ref(), || {
-            describe();
             Self {
                 lane: LaneMetrics {
                     batch_jobs: histogram!(description: "jobs per lane batch", unit: Unit::Count, "rondel_core_lane_batch_jobs"),
@@ -213,16 +227,16 @@ impl Metrics {
                 retries: retries::RetryMetrics::register(),
                 overload: overload::OverloadMetrics::register(),
                 vnodes: vnodes::VnodeMetrics::register(),
-                fast_reads: counter!("rondel_core_quorum_reads_total", "path" => "fast"),
-                full_reads: counter!("rondel_core_quorum_reads_total", "path" => "full"),
+                fast_reads: quorum_reads("fast"),
+                full_reads: quorum_reads("full"),
                 read_repairs: counter!(description: "items sent to stale owners by read repair", unit: Unit::Count, "rondel_core_read_repairs_total"),
                 hedged_writes: counter!(description: "writes sent to a fallback because an owner was slow or failed",
                     unit: Unit::Count, "rondel_core_hedged_writes_total"),
-                batched_bulk_writes: counter!("rondel_core_bulk_writes_total", "path" => "batched"),
-                unbatched_bulk_writes: counter!("rondel_core_bulk_writes_total", "path" => "ordinary"),
+                batched_bulk_writes: bulk_writes("batched"),
+                unbatched_bulk_writes: bulk_writes("ordinary"),
                 write_batches: counter!(description: "messages that replicate a batch of bulk writes", unit: Unit::Count, "rondel_core_write_batches_total"),
-                deltas_applied: counter!("rondel_core_delta_writes_total", "outcome" => "applied"),
-                deltas_missed: counter!("rondel_core_delta_writes_total", "outcome" => "missed"),
+                deltas_applied: delta_writes("applied"),
+                deltas_missed: delta_writes("missed"),
                 hints_delivered: counter!(description: "hints delivered and removed", unit: Unit::Count, "rondel_core_hints_delivered_total"),
                 strays_removed: counter!(description: "stray replicas removed after all owners were found to hold them",
                     unit: Unit::Count, "rondel_core_strays_removed_total"),
@@ -234,8 +248,8 @@ impl Metrics {
                     unit: Unit::Count, "rondel_core_compared_partitions_total"),
                 exchanged_rows: counter!(description: "items fetched by anti-entropy", unit: Unit::Count, "rondel_core_exchanged_rows_total"),
                 exchanged_bytes: counter!(description: "bytes fetched by anti-entropy", unit: Unit::Bytes, "rondel_core_exchanged_bytes_total"),
-                partition_queries_at_owners: counter!("rondel_core_partition_queries_total", "asked" => "owners"),
-                partition_queries_by_coverage: counter!("rondel_core_partition_queries_total", "asked" => "members"),
+                partition_queries_at_owners: partition_queries("owners"),
+                partition_queries_by_coverage: partition_queries("members"),
                 linked_rows: counter!(description: "items fetched by cross-cluster replication", unit: Unit::Count, "rondel_core_linked_rows_total"),
                 linked_bytes: counter!(description: "bytes fetched by cross-cluster replication", unit: Unit::Bytes, "rondel_core_linked_bytes_total"),
                 link_lag_seconds: gauge!(description: "cross-cluster replication lag; 0 without links", unit: Unit::Seconds, "rondel_core_link_lag_seconds"),
@@ -316,28 +330,31 @@ impl Metrics {
 
 fn of_service(service: &'static str) -> ServiceMetrics {
     let operation = |name: &'static str| {
-        let outcome = |outcome: &'static str| histogram!("rondel_core_request_seconds", "service" => service, "operation" => name, "outcome" => outcome);
+        let outcome = |outcome: &'static str| {
+            histogram!(description: "request latency at the coordinator, per page for scans", unit: Unit::Seconds,
+                "rondel_core_request_seconds", "service" => service, "operation" => name, "outcome" => outcome)
+        };
         OperationMetrics { ok: outcome("ok"), failed: outcome("failed") }
+    };
+    let key_requests = |at: &'static str| {
+        counter!(description: "requests for one key that started on this node, by whether the node owns the key",
+            unit: Unit::Count, "rondel_core_key_requests_total", "service" => service, "at" => at)
     };
     ServiceMetrics {
         read: operation("read"),
         update: operation("update"),
         scan: operation("scan"),
         other: operation("other"),
-        at_owner: counter!("rondel_core_key_requests_total", "service" => service, "at" => "owner"),
-        at_other: counter!("rondel_core_key_requests_total", "service" => service, "at" => "other"),
+        at_owner: key_requests("owner"),
+        at_other: key_requests("other"),
     }
 }
 
 fn of_registers() -> RegisterMetrics {
-    let count = Unit::Count;
-    describe_counter!(
-        "rondel_core_register_requests_total",
-        count,
-        "requests for consistent keys, by outcome"
-    );
-    let requests =
-        |outcome: &'static str| counter!("rondel_core_register_requests_total", "outcome" => outcome);
+    let requests = |outcome: &'static str| {
+        counter!(description: "requests for consistent keys: success, failure without effect, or unknown",
+            unit: Unit::Count, "rondel_core_register_requests_total", "outcome" => outcome)
+    };
     RegisterMetrics {
         successes: requests("success"),
         failures: requests("failure"),
@@ -351,36 +368,3 @@ fn of_registers() -> RegisterMetrics {
             unit: Unit::Count, "rondel_core_register_rebuilding_partitions"),
     }
 }
-
-fn describe() {
-    let count = Unit::Count;
-    describe_histogram!(
-        "rondel_core_request_seconds",
-        Unit::Seconds,
-        "request latency at the coordinator (per page for scans), by service, operation and outcome"
-    );
-    describe_counter!(
-        "rondel_core_key_requests_total",
-        count,
-        "requests for one key that started on this node, by service and by whether the node owns the key"
-    );
-    describe_counter!("rondel_core_quorum_reads_total", count, "quorum reads coordinated, by path");
-    describe_counter!(
-        "rondel_core_delta_writes_total",
-        count,
-        "replica writes sent as deltas, by whether the replica applied them or needed the whole item"
-    );
-    describe_counter!(
-        "rondel_core_bulk_writes_total",
-        count,
-        "writes of bulk loads, by how they were replicated"
-    );
-    describe_counter!(
-        "rondel_core_partition_queries_total",
-        Unit::Count,
-        "pages of index queries on one partition, by whether only its owners or all members were asked"
-    );
-    describe_store();
-}
-
-fn describe_store() {}

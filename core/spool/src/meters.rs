@@ -1,7 +1,7 @@
 //! Metrics of a node's memory.
 
 use crate::{RowBudget, RowRole};
-use metrics::{Counter, Gauge, Unit, counter, describe_gauge, gauge};
+use metrics::{Counter, Gauge, Unit, counter, gauge};
 
 /// The metrics that publish a [`RowBudget`], and the store's memory beside it.
 #[derive(Clone)]
@@ -17,9 +17,10 @@ impl MemoryMetrics {
     /// Registers the metrics with the thread's current recorder.
     #[must_use]
     pub fn register() -> Self {
-        describe_gauge!("rondel_core_memory_bytes", Unit::Bytes, "memory in use, by part");
-
-        let part = |part: &'static str| gauge!("rondel_core_memory_bytes", "part" => part);
+        let part = |part: &'static str| {
+            gauge!(description: "memory in use, for caches, memtables, transfers and large values",
+                unit: Unit::Bytes, "rondel_core_memory_bytes", "part" => part)
+        };
         Self {
             roles: ["reads", "updates", "replicas"].map(part),
             caches: part("caches"),

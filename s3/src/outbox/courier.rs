@@ -18,6 +18,7 @@ use std::{
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+const WORKER: &str = "s3-courier";
 /// The most requests with events or small versions that a node has in flight to one target.
 const SMALL_REQUESTS_MAX: usize = 16;
 /// The most large versions that a node sends to one target at once.
@@ -69,7 +70,7 @@ impl Store {
             Worker { store: store.clone(), transport: transport.clone(), targets: targets.clone(), queue }
                 .run()
         };
-        self.0.outbox.couriers.config().inbox.run(self.env(), "s3-courier", deliver).await;
+        self.0.outbox.couriers.config().inbox.run(self.env(), WORKER, deliver).await;
     }
 }
 

@@ -88,8 +88,8 @@ impl Tls {
     #[must_use]
     pub fn new(env: &Env, files: TlsFiles, names: Vec<String>, recorder: &dyn Recorder) -> Self {
         let (expires, reload_fails) = metrics::with_local_recorder(recorder, || {
-            let (expires, fails) =
-                ("rondel_cli_certificate_expires_seconds", "rondel_cli_tls_reload_failing");
+            let expires = "rondel_cli_certificate_expires_seconds";
+            let fails = "rondel_cli_tls_reload_failing";
             describe_gauge!(
                 expires,
                 Unit::Seconds,

@@ -1,6 +1,6 @@
 //! Metrics of entities.
 
-use metrics::{Counter, Gauge, Unit, counter, describe_counter, gauge};
+use metrics::{Counter, Gauge, Unit, counter, gauge};
 
 #[derive(Clone)]
 pub struct EntityMetrics {
@@ -18,13 +18,10 @@ pub struct EntityMetrics {
 impl EntityMetrics {
     /// Registers the metrics with the thread's current recorder.
     pub(super) fn register() -> Self {
-        describe_counter!(
-            "rondel_core_entity_turns_total",
-            Unit::Count,
-            "methods of entities that this node has run, by outcome"
-        );
-
-        let turns = |outcome: &'static str| counter!("rondel_core_entity_turns_total", "outcome" => outcome);
+        let turns = |outcome: &'static str| {
+            counter!(description: "methods of entities that this node has run: ok, rejected by the method, or failed",
+                unit: Unit::Count, "rondel_core_entity_turns_total", "outcome" => outcome)
+        };
         Self {
             turns_ok: turns("ok"),
             turns_rejected: turns("rejected"),

@@ -1,7 +1,7 @@
 //! Metrics of stalls, and of the writes that their senders may have given up on.
 
 use crate::origin::AbandonedError;
-use metrics::{Counter, Unit, counter, describe_counter};
+use metrics::{Counter, Unit, counter};
 
 #[derive(Clone)]
 pub struct RetryMetrics {
@@ -15,14 +15,10 @@ pub struct RetryMetrics {
 impl RetryMetrics {
     /// Registers the metrics with the thread's current recorder.
     pub(super) fn register() -> Self {
-        describe_counter!(
-            "rondel_core_abandoned_writes_total",
-            Unit::Count,
-            "writes that this node has not started because their sender may have given up, by cause"
-        );
-
-        let abandoned =
-            |cause: &'static str| counter!("rondel_core_abandoned_writes_total", "cause" => cause);
+        let abandoned = |cause: &'static str| {
+            counter!(description: "writes that this node has not started because their sender may have given up",
+                unit: Unit::Count, "rondel_core_abandoned_writes_total", "cause" => cause)
+        };
         Self {
             stalls: counter!(description: "times that this node's process has stood still for half a second or more", unit: Unit::Count, "rondel_core_stalls_total"),
             repeated_forwards: counter!(description: "writes sent to a further coordinator because the outcome at the previous one was unknown",

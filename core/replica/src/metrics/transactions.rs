@@ -1,6 +1,6 @@
 //! Metrics of transactions.
 
-use metrics::{Counter, Gauge, Histogram, Unit, counter, describe_counter, gauge, histogram};
+use metrics::{Counter, Gauge, Histogram, Unit, counter, gauge, histogram};
 
 #[derive(Clone)]
 pub struct TransactionMetrics {
@@ -20,14 +20,10 @@ pub struct TransactionMetrics {
 impl TransactionMetrics {
     /// Registers the metrics with the thread's current recorder.
     pub(super) fn register() -> Self {
-        describe_counter!(
-            "rondel_core_transactions_total",
-            Unit::Count,
-            "transactions that this node has coordinated, by outcome"
-        );
-
-        let outcome =
-            |outcome: &'static str| counter!("rondel_core_transactions_total", "outcome" => outcome);
+        let outcome = |outcome: &'static str| {
+            counter!(description: "transactions that this node has coordinated; failed ones had no effect, and repeated ones had already committed",
+                unit: Unit::Count, "rondel_core_transactions_total", "outcome" => outcome)
+        };
         Self {
             committed: outcome("committed"),
             repeated: outcome("repeated"),

@@ -1,6 +1,6 @@
 //! Metrics of the vnodes that own their state.
 
-use metrics::{Counter, Gauge, Unit, counter, describe_counter, gauge};
+use metrics::{Counter, Gauge, Unit, counter, gauge};
 
 #[derive(Clone)]
 pub struct VnodeMetrics {
@@ -20,11 +20,7 @@ impl VnodeMetrics {
 
     /// Registers the counter that the lanes increment.
     pub(super) fn losses() -> Counter {
-        describe_counter!(
-            "rondel_core_vnode_losses_total",
-            Unit::Count,
-            "vnodes that have started without some or all of their acknowledged writes"
-        );
-        counter!("rondel_core_vnode_losses_total")
+        counter!(description: "vnodes that have started without some or all of their acknowledged writes",
+            unit: Unit::Count, "rondel_core_vnode_losses_total")
     }
 }

@@ -50,7 +50,7 @@ impl Gauges {
             LONGEST_HISTORY,
             "The most actors that wait to be pruned or folded in one value, if over 64"
         );
-        describe_gauge!(BACKUP_AGE, "Time since the last complete backup has finished");
+        describe_gauge!(BACKUP_AGE, "Age of the last complete backup; absent without one");
     }
 
     pub(super) fn publish(&self, node: &NodeAdmin, cluster: &Cluster, vitals: &Vitals) {
