@@ -1,8 +1,20 @@
-//! Restores an object from a backup in one idempotent write (docs/internals/backups.md).
+//! Restores an object from a backup in one idempotent write.
 //!
 //! The requester builds the object, and the coordinator merges it as a replica would. The object either keeps its history
 //! (dots, version vector and timestamps), or supersedes what a quorum holds under an actor that every requester derives alike.
 //! In both cases a repeated or delayed restore adds no sibling.
+//!
+//! * New dots are not the coordinator's. Otherwise a retry through another node would not supersede a first attempt
+//!   that is cut off, and a restored counter would count twice. In return, a failed attempt is like any failed write:
+//!   it may outlive a delete that did not see it.
+//! * A cluster's own backup always gets new dots. A key that the cluster lacks was deleted, and a tombstone on some
+//!   replica would cover the old ones.
+//! * Another cluster's backup keeps its dots if its version vector covers what a quorum holds. Otherwise a link to a
+//!   survivor would count each counter twice, and no tombstone there would cover the new dots.
+//! * The restore reads all owners before it keeps the dots, since one may still have a tombstone that the others have
+//!   collected. If one is silent and the cluster has ever collected tombstones, the value gets new dots.
+//! * A CRDT keeps its dots only if the merge yields exactly the backup's facts. A removal has no dot, so a set that was
+//!   restored and erased would lose those elements again.
 
 use crate::{
     client::{Client, plain},

@@ -1,4 +1,4 @@
-//! The verdict that every kind of data gives on a step of a rewind (docs/internals/backups.md).
+//! The verdict that every kind of data gives on a step of a rewind.
 
 /// How a key compares with a step from one content to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

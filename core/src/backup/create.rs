@@ -1,4 +1,11 @@
 //! Creates a backup: reads each service of a running cluster, in an order that repeats work rather than losing it.
+//!
+//! The order is tasks, tables, registers under one snapshot, and tasks again. Without the first pass over tasks, the
+//! backup could read a paid order whose task then ships it and ends, and the restored order would never be shipped.
+//! Without the second, it could have an order that was paid after the first pass, but not its task.
+//!
+//! A key of a register is skipped only if all owners that answer have the same tombstone. One that a transaction
+//! deletes during the snapshot keeps a row for its before-image, so the listing finds it.
 
 use super::{
     BackupError, BackupSummary, SavedService, ServiceKind, default_n,

@@ -1,7 +1,11 @@
-//! The format of a backup: a preamble, and frames whose checksums form a chain (docs/internals/backups.md).
+//! The format of a backup: a preamble, and frames whose checksums form a chain.
 //!
 //! A reader returns a frame only after checking it, and reports the end only after the end frame. The wire types here
 //! never change: another layout needs another [`VERSION`].
+//!
+//! A file begins with `RONDELAB` and the version in four bytes. A frame is `length (4) | checksum (32) | body`,
+//! little-endian. The checksum is the BLAKE3 hash of the previous checksum, at first zeroes, and the body. Release
+//! 0.1.6 reads bodies of up to 192 MiB.
 
 use super::FormatError;
 use crate::{consensus::PropertySet, request::MERGED_ITEM_BYTES_MAX};

@@ -1,4 +1,8 @@
 //! Restores a backup in two passes. The first checks every frame and converts every value, and only the second writes.
+//!
+//! Only a cluster that was founded for a restore accepts one, so nothing has to be stopped, and no tombstone can cover
+//! the backup's dots. An attempt commits a random id, and asks the voters before each batch whether a later attempt has
+//! begun. So only its writes in flight can overlap with that one.
 
 use super::{
     BackupSummary, FormatError, RestoreError, SavedService, ServiceKind, default_n,

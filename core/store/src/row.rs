@@ -3,7 +3,7 @@
 //! A row is `tag (1) | checksum (16) | flags (1) | n_val class (1) | mine (16) | digest (8) | since (8) | body`, with
 //! little-endian integers. The flags say which of `mine`, `digest` and `since` are present. The checksum covers the row's
 //! full key and all other fields, so a corrupt or misplaced row never decodes. It is verified first, so an unknown tag always
-//! means a newer release, never corruption (docs/internals/storage.md).
+//! means a newer release, never corruption.
 //!
 //! The checksum detects disk faults, not attackers, who could recompute it. It is XXH3, which is 20 times as fast as
 //! BLAKE3 for a 1 KiB row. Rows from the first builds use BLAKE3 under a separate tag, and are still readable.

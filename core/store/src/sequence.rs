@@ -3,8 +3,9 @@
 //! The store stamps each item with its current sequence number, however the item has arrived. Taking a cursor advances the
 //! number, so the items stored after a cursor are those with at least its number. No clock is involved.
 //!
-//! A row lists the last number of each recent incarnation. A store that was replaced or rolled back therefore does not know
-//! a later cursor, and refuses it. It also refuses a cursor once it has collected a tombstone that was stored after it.
+//! A row lists the last number of each recent incarnation. A store that was replaced or rolled back therefore does not
+//! know a later cursor, and refuses it. It also refuses a cursor once it has collected a tombstone that was stored
+//! after it, since a restore would otherwise bring the deleted key back.
 
 use crate::{RowKey, TableId, stamp::Stamp, stored::is_of_rows};
 use bytes::{Buf as _, BufMut as _, Bytes};

@@ -1,7 +1,11 @@
-//! Restores a value by its difference from another, so that concurrent updates stay (docs/internals/backups.md).
+//! Restores a value by its difference from another, so that concurrent updates stay.
 //!
 //! A counter loses the amounts that the replaced value has counted, as by a client's removal, and gets one share with the
 //! target's total. That needs [resets](super::resets). Without them it keeps its shares, and gets a compensating one.
+//!
+//! Compensating is the worse choice: if a share of −1,000 restores 1,005 to 5 while a client deletes the counter, it
+//! reads −1,000. But release 0.1.6 counts no resets, so there a concurrent increment would bring back its actor's whole
+//! total.
 
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,8 @@
 //! The ranges of the ring that a backup reads in parallel, and their cursors.
+//!
+//! A range has its objects and then its CRDTs, each in ring order. So its last key is a cursor that any node
+//! understands, also after a ring split. Gaps and damaged keys precede the rows that follow them, so a resumed range
+//! hides neither.
 
 use super::{Holds, Row};
 use rondel_core::request::ScanPlan;

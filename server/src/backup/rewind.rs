@@ -1,4 +1,22 @@
 //! Applies the steps of a rewind: conditional writes from a key's content in one backup to that in another.
+//!
+//! A step is due if the key has the content of its first row, and no client has written it since. Writes of rewinds and
+//! restores do not count, so a window can be rewound again after an undo. Each step uses a majority of the key's
+//! owners, ignores quotas and runs no hooks.
+//!
+//! | data | the step writes | a client's equal write shows by |
+//! |---|---|---|
+//! | objects | the target's siblings, or a tombstone, under new dots | a new dot, unless its actor has the birth 0 |
+//! | CRDTs | the difference between the two rows | such a dot at a path that the step changes |
+//! | consistent keys | by compare-and-set, but no value that expires, which may be a lock | another token, unless the request id has a rewind's mark |
+//! | items of tables | by compare-and-set | nothing |
+//! | S3 objects | by a conditional put or delete | another version, unless its request id has that mark |
+//!
+//! A plain counter may have later increments. Its step is due if the remaining amounts of the two rows and of all
+//! rewinds add up to the first row's total.
+//!
+//! Dots and timestamps follow from the plan's time, so a step may be repeated on any node. But a first attempt that
+//! finds the target reports a conflict: a client has written that value, and an undo must not reverse it.
 
 use super::{
     Backups, RESTORED_AT_ONCE, RestoreError, Row, RowContent,

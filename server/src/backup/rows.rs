@@ -1,8 +1,9 @@
 //! The backup scan: reads the rows of all services.
 //!
-//! A scan is complete only for rows that are replicated to as many slots as it asks. Objects and CRDTs each take one pass,
-//! whose [`ScanPlan`] knows the `n_val` of each bucket. Consistent objects have a single scan too, because a transaction may
-//! span bucket types. Any other service has one scan for each `n_val` in use, which keeps only the rows with that `n_val`.
+//! A scan is complete only for rows that are replicated to as many slots as it asks. Objects and CRDTs each take one
+//! pass, whose [`ScanPlan`] knows the `n_val` of each bucket. An owner's row, or its lack of one, counts only if that
+//! owner was chosen for the row's `n_val`. Consistent objects have a single scan too, because a transaction may span
+//! bucket types. Any other service has one scan for each `n_val` in use, which keeps only the rows with that `n_val`.
 
 use super::{Cursors, Holds, RingRange, Row, Skipped, changes::ChangeScope, snapshot};
 use crate::services::{BucketService, DataTypes, RowStream, ServiceRegistry};

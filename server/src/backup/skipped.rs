@@ -1,4 +1,7 @@
 //! The record of a damaged key that a backup has skipped, as a backup stream and a manifest hold it.
+//!
+//! An incremental backup keeps its base's copy of a skipped key, except for a table's item. If even the names of keys
+//! are lost, the backup fails.
 
 use super::{BadFrame, Holds, Row};
 use bytes::{Bytes, BytesMut};

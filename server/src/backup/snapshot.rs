@@ -2,6 +2,9 @@
 //!
 //! A cluster has one snapshot at a time. The scan therefore runs in its own task, which can release the snapshot even if the
 //! client has stopped reading.
+//!
+//! If the snapshot expires, the stream fails before its end marker, so a client of any release discards the rows. A
+//! backup holds no intents or transaction records.
 
 use super::{changes::ChangeScope, tables};
 use crate::services::{RowStream, ServiceRegistry};

@@ -1,4 +1,11 @@
 //! Decides whether a backup can be incremental, and on which backup it builds.
+//!
+//! The base is the newest backup that has no gaps and has skipped no object. The backup is full if the base is corrupt,
+//! has no cursors, is of another cluster or has an older encryption key, after a bucket type was deleted, and once the
+//! chain is a week old.
+//!
+//! Each run checks the sizes of the files that it would build on. It hashes a local file of rows or settings if that
+//! was modified, and otherwise once a day, so backups can build on a corrupt base for that long.
 
 use super::{CreateError, CreateEvent, SavedCursors};
 use crate::directory::{Directory, DirectoryError, Manifest, SettingsFile};

@@ -1,4 +1,8 @@
 //! Finds the changes since a base by comparing all rows with it, where the cluster can't list them.
+//!
+//! That is so if a store refuses its cursor, has rebuilt lost rows or has no sorted runs, if a member has joined or
+//! left, if a table was deleted or the base has skipped keys, and if the nodes run a further service. Tombstones of
+//! consistent keys and items last only ten minutes, so an older delete usually causes a comparison of their part.
 
 use crate::{
     directory::{ChainRows, Directory, DirectoryError, Manifest, identity},

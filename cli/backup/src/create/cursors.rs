@@ -1,4 +1,13 @@
 //! The cursors that a backup leaves to its successor. The model in `model.rs` shows why each rule is needed.
+//!
+//! * The cursors precede the listing, or no backup would list a write between the two.
+//! * A key is saved if any member lists it, since the others may have yet to get the write.
+//! * A member that misses any part of a backup keeps its old cursor, since it alone may have a write.
+//! * When that member returns, all members list from the cursors of the last backup that missed nobody. Meanwhile a
+//!   backup may have saved an older version of a key whose newest only the absent member holds.
+//!
+//! A cluster hands out cursors only once it is finalized, because a member that went back to 0.1.5 would not number its
+//! writes.
 
 use rondel_server::backup::Cursors;
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,10 @@
-//! An exhaustive model of incremental backups for one key (docs/internals/backups.md).
+//! An exhaustive model of incremental backups for one key.
 //!
 //! Two stores take writes, deletes and each other's versions in any order. They go down, collect tombstones, and are rolled
 //! back. Backups take cursors, list and read in separate steps. After each backup, its chain must have what the stores that
 //! were up throughout had at its start. Each rule is needed: without it, the search finds a chain that lacks a change.
+//!
+//! It omits fallbacks and moving slots, which the combined simulation has.
 
 use rustc_hash::FxHashSet;
 use std::collections::VecDeque;

@@ -2,6 +2,8 @@
 //!
 //! The writer has a lease on `lock`, and each reader one in `leases/`. A writer can lose its lease, and its successor then
 //! collects its files as garbage. So a commit checks the lease, and that all files of the backup exist.
+//!
+//! A reader with a read-only key gets no lease, so retention may remove the backup that it reads.
 
 use super::{Directory, DirectoryError, FILES, MANIFESTS, Manifest, READERS_LOCK, WRITER_LOCK, foreign};
 use crate::remote::{Client, Condition, Lease, S3Config};

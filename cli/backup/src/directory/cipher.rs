@@ -3,6 +3,10 @@
 //! A file is a header and a sequence of segments. The header has a random salt, from which the file's subkey is derived,
 //! and a check value that identifies the key. A segment's nonce is its index and a flag for the last segment, which is
 //! the only one that is not full. So a reader can begin at any segment, and detects reordering and truncation.
+//!
+//! The salt and the check value have 32 bytes each. Both the subkey and the check value are derived by HMAC-SHA-256
+//! from the key, the salt and a context: the backup's name for a manifest, and otherwise `files`. A segment has 64 KiB
+//! and a tag of 16 bytes. Its nonce is its index in 11 big-endian bytes, and a byte that is 1 for the last segment.
 
 use super::BackupKeys;
 use crate::runtime;

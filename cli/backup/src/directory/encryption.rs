@@ -2,6 +2,10 @@
 //!
 //! An encrypted manifest is bound to its backup's name, and names its files by the hashes of their cipher text. So it
 //! authenticates the whole backup. A directory with keys accepts no plain manifest, since anyone could have written it.
+//!
+//! An envelope has `format`, the key's `fingerprint`, the encrypted `manifest` in Base64, and a `checksum`. Files are
+//! compressed first, and a manifest's sizes and offsets refer to the bytes before encryption. The storage still sees
+//! the times of backups, the sizes of files and the ids of restored clusters.
 
 use super::{
     Directory, DirectoryError, Manifest,

@@ -2,6 +2,9 @@
 //!
 //! Only the process that holds the write lock may call these methods, and only while it has no open draft. If a manifest is
 //! unreadable, the files that it needs are unknown: the methods then remove only drafts, and fail.
+//!
+//! Retention spares pinned backups, the bases of those that it keeps, and the newest without gaps. It also spares the
+//! last backup that could read a damaged object, and the last of a lost cluster, until their successors expire.
 
 use super::{DRAFT, DataFile, Directory, DirectoryError, FILES, MANIFESTS, Manifest, Mark};
 use std::{

@@ -4,6 +4,8 @@
 //! had the credentials of its own backups, and those that its *receipts* list: settings in which each restore records the
 //! fingerprints of what it has brought. The evidence comes from the target cluster and from the directory's later backups.
 //! Earlier releases wrote no receipts: a cluster without any that has one of the backup's credentials once had all of them.
+//!
+//! Passwords, grants and revocations come from the newest backup that has the user, whichever backup is restored.
 
 use super::{
     Restore, receipts,

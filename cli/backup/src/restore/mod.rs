@@ -2,6 +2,8 @@
 //! then its S3 buckets.
 //!
 //! A restore is idempotent, so an interrupted one can be run again.
+//!
+//! It removes no key, and leaves alone one that has the backup's content already.
 
 mod bucket_names;
 mod consistent;

@@ -1,4 +1,7 @@
 //! Decides who owns a restored S3 bucket or table.
+//!
+//! The newest backup names the owner. If that user never existed in this cluster, a user of the same name takes over. A
+//! removed owner's namesake does not, and the bucket is left without an owner.
 
 use super::{RestoreOptions, credentials::CredentialHistory, receipts::RestoreReceipts};
 use rondel_s3::Owner;

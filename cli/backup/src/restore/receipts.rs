@@ -2,6 +2,9 @@
 //!
 //! A deleted bucket leaves no trace, so only a receipt tells it from one that the cluster has never had. Receipts cover just the
 //! buckets that share data, rules, post-commit hooks, and the owners that were matched by name.
+//!
+//! Receipts are settings of the service `access`: `restored/…` for credentials, and `restored-facts/…` for these. A
+//! bucket is identified by its name and time of creation, since a restore gives it a new id.
 
 use super::{
     Restore, RestoreReport,

@@ -3,6 +3,9 @@
 //! Restored data gets only the access that both the chosen backup and the newest known state give. Deleting a bucket revokes its
 //! grants. So a bucket or object that was deleted after the backup comes back unshared too, since nothing shows whether its owner
 //! had withdrawn access before the deletion.
+//!
+//! A restored policy therefore has the allows that both states share, and the denials of either. An object that was
+//! deleted or made private gets a private ACL, and tags that the policy tests take their latest values.
 
 use super::{
     Restore, RestoreOptions, RestoreReport,

@@ -1,7 +1,17 @@
-//! Rewinds keys to an earlier backup, and undoes that (docs/internals/backups.md).
+//! Rewinds keys to an earlier backup, and undoes that.
 //!
 //! [`plan_rewind`] compares two backups, and saves each differing key's two states in a *plan*. [`apply_rewind`] writes them
 //! conditionally. A plan is a backup directory of its own, so it outlives the backups and needs none of their locks.
+//!
+//! * A key that either backup could not read is left out and reported.
+//! * The cluster checks each step during planning, with the code that later applies it.
+//! * Each plan leaves the mark `rewound-to-NAME`. A later plan also tries a key's rows in the marked backups within its
+//!   window, and so recognizes the result of a narrower rewind.
+//! * After ten minutes of doubt, a step no longer recreates a consistent key, item or S3 object. An earlier attempt may
+//!   have done so, a client deleted it, and the tombstone been collected.
+//! * A plan expires after half the time for which tombstones are kept, since a later delete might have left no trace.
+//! * An undo reverses the steps that the journal records as applied, and ends the plan's use. Release 0.1.6 has marked
+//!   no request ids, so an undo keeps the consistent keys and S3 objects that it has written.
 
 mod apply;
 mod check;

@@ -1,5 +1,9 @@
 //! Admin routes for backup and restore. They are for administrators only, since a backup includes all data and the
 //! password hashes.
+//!
+//! Only `rondel backup` calls these routes. Rows travel as binary frames, and [`crate::api`] has the queries and the
+//! JSON bodies. A node refuses a client whose query does not say that it can store all the cluster's kinds of data,
+//! since that client would omit them silently.
 
 use super::{
     authorization::{Authorizer, Resources},

@@ -1,4 +1,4 @@
-//! Scans of the items that have changed since a set of cursors (docs/internals/backups.md).
+//! Scans of the items that have changed since a set of cursors.
 //!
 //! Every member that is up lists the keys that its store has stored since its cursor. A key counts if any member lists it,
 //! and is then read from all available owners. A member that takes no part in some page is reported as absent, and the caller
