@@ -1,4 +1,13 @@
 //! Operations on buckets, and each node's cache of them.
+//!
+//! Rows are stored under the bucket's id, so a new bucket inherits nothing from a deleted one of its name.
+//!
+//! A deletion marks the bucket as closing, lists it, and removes it only if its token is unchanged. A put reads the
+//! bucket again after its commit and clears the mark, or removes its object and fails if the bucket is gone. Otherwise
+//! a put could be acknowledged into a deleted bucket.
+//!
+//! A change is acknowledged only once all caches have expired, so that an acknowledged policy or versioning state holds
+//! on every node. This rule alone assumes that monotonic clocks run at about the same rate.
 
 use crate::{
     Bucket, BucketSummary, Error, ListRequest, Owner, Settings, Store, Versioning,

@@ -1,4 +1,7 @@
 //! Chunks: immutable rows of object data, which core replicates and repairs like any others.
+//!
+//! Members ignore the chunk tombstones of a node that was removed by force. That node may have collected a version
+//! which the survivors still have, and its return would destroy the object. The sweep finds what this leaks.
 
 mod buffer;
 

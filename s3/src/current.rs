@@ -1,7 +1,21 @@
 //! The current record of a key: which of its users' versions is in force, and when they have decided that.
 //!
-//! Of two records the later one wins, in whichever cluster it was made. Versions above the one in force are *set aside*:
-//! objects stay readable by their ids, but are not current (docs/internals/s3-internals.md).
+//! Of two records the later one wins, in whichever cluster it was made. Versions above the one in force are *set
+//! aside*: objects stay readable by their ids, but are not current.
+//!
+//! If each cluster served its newest version instead, removals and late arrivals would make them disagree. For example,
+//! v1 and v2 replicate, and a client deletes v2 by its id. The source's record now names v1. With `mirror-deletes` the
+//! destination adopts it, serves v1, and sets v2 aside. Without that setting, each version implies the record of its
+//! own write. `xtask/scenarios/tests/s3/counterexamples.rs` has a trace for each of these rules:
+//!
+//! * A put or delete names its own version, with its serial as the stamp.
+//! * Deleting the named version by id names the next older one. So does deleting a lifecycle rule's marker whose object
+//!   has expired. Such a revision adds one to the stamp and reads no clock, so it overrides no concurrent put.
+//! * Each local revision, also by a restore, queues the named version, which the destination may have expired.
+//! * The record outlives the key's last version. A key that no rule covers then stores even an implied record.
+//! * With `mirror-deletes` each request carries the record, but one that names a newer object is adopted only with that
+//!   object.
+//! * Lifecycle rules spare objects that are set aside, or a delete at the source would destroy the replica.
 
 use crate::{
     Bucket, Error, ListRequest, PassPage, Store, Version,

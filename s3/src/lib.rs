@@ -11,8 +11,20 @@
 //! | `s3-chunks` | bucket id, upload, piece, index | up to 1 MiB of data or of a page of old versions, a part's description, or a tombstone | the tombstone wins |
 //! | `s3-couriers` | a shard of the keys | none; its messages name the keys that have something to deliver | |
 //!
-//! A *piece* is the data of one request. An upload has one piece, or one per part. Only the head decides whether a piece
-//! is needed, and a piece that is not needed is never needed again (docs/internals/s3-internals.md).
+//! A *piece* is the data of one request. An upload has one piece, or one per part. Only the head decides whether a
+//! piece is needed, and a piece that is not needed is never needed again.
+//!
+//! One register thus decides everything about a key, so conditional writes are exact, and no chunk has a reference
+//! count. The cost is that a key needs a majority of its replicas, and that every write rewrites its head. Chunks are
+//! ordinary rows, each at its own position, so handoff, repair and scrubbing need no code for them. Their cost is full
+//! copies, without erasure coding.
+//!
+//! A small put is one change of the head, which then holds the data. A large put opens an upload in the head, writes
+//! its chunks, and commits by one change that adds the version, closes the upload and records what was replaced. Keys
+//! never share chunks.
+//!
+//! Heads have three schemas, and each is stored in the earliest that can hold it. The second needs format 10 of the
+//! cluster state, and the third format 11. The scenarios are in `xtask/scenarios/tests/s3/`.
 
 mod bucket;
 mod buckets;

@@ -1,6 +1,10 @@
 //! Listings of objects, versions and uploads, in the byte order of their keys.
 //!
 //! A listing has every key whose write was acknowledged before it began, and none whose delete was. It is not a snapshot.
+//!
+//! A head's index entry has all that a listing of objects shows, so a page is usually one query. Where replicas
+//! disagree on an entry, the coordinator lists what the head has. Merely verifying the entry would omit a key that is
+//! overwritten all the time.
 
 use crate::{
     Bucket, Error, Store, Upload, UploadId, Version, VersionId,

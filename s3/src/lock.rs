@@ -1,4 +1,8 @@
 //! Object lock: retentions and legal holds. A key's head enforces them on every change.
+//!
+//! A retention ends only when passed time has reached it, and so have the clocks of this node and of all members that
+//! it has lately heard. Otherwise one clock that jumps a year ahead would let its node's lifecycle pass remove every
+//! locked version. Locks are ignored only in buckets that no longer exist, by a failed put and by a forced sweep.
 
 use crate::{
     Bucket, Error, Settings, Store, VersionId,

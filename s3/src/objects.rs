@@ -1,4 +1,8 @@
 //! Puts, lookups and deletes of objects.
+//!
+//! A version records a hash of its request's invocation id. Otherwise the SDK's retry of a put with `If-None-Match: *`
+//! would fail against its own version, and no client would hold the lock that it took. The node itself retries only a
+//! commit that closes an upload. A small put with an unknown outcome fails, and the client decides.
 
 use crate::{
     Attributes, Body, Bucket, Conditions, Error, Lock, Object, ObjectPart, PUT_BYTES_MAX, Store, Version,

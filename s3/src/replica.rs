@@ -1,4 +1,8 @@
 //! The destination's side of replication. Deliveries may repeat, and arrive in any order.
+//!
+//! Tags and locks therefore each travel with a revision. A replica records which parts of its lock came from the
+//! source, and replication lifts only those, or an update of the tags would lift the destination's own legal hold. A
+//! replica makes no replication entry, which prevents loops.
 
 mod effects;
 mod verification;

@@ -1,4 +1,8 @@
 //! Versions as a backup records them, and their restore.
+//!
+//! A restore adds no delete marker above a live object, unless it may replace. Its own object records the backup's id
+//! until the marker covers it. Otherwise a second attempt would take that object for live, and the deleted key would
+//! return.
 
 use crate::{
     Attributes, Body, Bucket, Error, Lock, Object, ObjectPart, PARTS_MAX, PUT_BYTES_MAX, Store, Version,

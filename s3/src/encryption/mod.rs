@@ -2,6 +2,8 @@
 //!
 //! Each node has the master keys in memory. The cluster state has only the fingerprints of those in use. Handoff, repair and
 //! garbage collection need no key.
+//!
+//! A reload keeps the keys that objects may need. Otherwise one wrong key file would make all nodes drop the only copy.
 
 mod data_key;
 mod keyring;

@@ -1,4 +1,8 @@
 //! Rotation of the master key: wraps the data keys in heads and pages again, and rewrites no data.
+//!
+//! It begins once all members know the new key, and repeats for each head until all its versions and pages use that
+//! key. A write checks the current key again after its commit. Otherwise the rotation could pass a head just before a
+//! put commits with the old key, which the operator then removes.
 
 use super::{Fingerprint, LOST_KEYS, MASTER_KEYS, UNNEEDED_KEYS, WrappedKey};
 use crate::{

@@ -1,4 +1,17 @@
 //! The collector: deletes the chunks of the uploads that heads have marked as garbage.
+//!
+//! A piece is needed while its upload is open, or while a version or the head refers to it. These rules ensure that it
+//! is never needed again, so that a late, repeated or concurrent deletion does no harm:
+//!
+//! 1. No chunk is written before the head has its upload. Otherwise the sweep could delete it before the put commits.
+//! 2. Only an open upload can be committed, by the change that closes it. Otherwise a client could complete an aborted
+//!    put while its chunks are deleted.
+//! 3. A failed put deletes nothing, since a commit that has timed out may still take effect. It only aborts its upload.
+//! 4. The head is read after the chunks were listed, and decides alone.
+//! 5. The change that removes a version adds its garbage entry, which stays until the tombstones are durable. Otherwise
+//!    a crash would leak the chunks.
+//! 6. A part that is sent again gets a new piece. Otherwise two requests could write the same chunk, and the object
+//!    would have bytes of both.
 
 use crate::{
     Error, Store, UploadId,

@@ -3,6 +3,13 @@
 //! Each node collects the garbage of the heads whose first live owner it is. The leader, the first live owner of a fixed
 //! key, collects what they leave and does the other work. Every step is decided by a linearizable read of the head and
 //! is safe to repeat, so it does no harm if two nodes work on one key.
+//!
+//! A node finds its heads in its own replica, which may be outdated. Exact answers would cost each node a coverage
+//! query every five seconds, so only the leader asks for them. All tasks need some coverage query, and so wait while
+//! any partition lacks a majority.
+//!
+//! Replaced and deleted objects stay for `s3.keep_replaced_s`, so that downloads can end. A node with a full disk
+//! collects for the whole cluster without that delay.
 
 mod collector;
 mod expiry;

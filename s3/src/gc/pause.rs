@@ -1,7 +1,10 @@
-//! The pause of garbage collection after an accepted loss of registers (docs/internals/s3-internals.md).
+//! The pause of garbage collection after an accepted loss of registers.
 //!
 //! Heads and buckets may then be outdated or missing, so they no longer prove that data is unwanted. Garbage entries still
 //! do, and the collector keeps following them.
+//!
+//! The loss is in the cluster state before any outdated head can be read, so each task checks for it after reading the
+//! metadata. Otherwise a head could go back to a collected version, and the sweep would delete the newer one too.
 
 use crate::{Error, Store};
 use rondel_core::{consensus::PropertySet, node::ChangeError};

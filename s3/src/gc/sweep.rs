@@ -2,6 +2,8 @@
 //!
 //! That is chunks which arrived after their upload was collected, and keys of deleted buckets. The sweep reads only index
 //! entries, heads and their pages.
+//!
+//! It stops if it finds too much, since heads or buckets have then probably been lost.
 
 use crate::{
     Error, ListRequest, Store, UploadId,

@@ -2,6 +2,9 @@
 //!
 //! A version that was queued and no longer waits has been acknowledged, unless it lies in a gap. So the head of a key
 //! whose versions have all gone to the bucket's first destination records nothing.
+//!
+//! Only an acknowledged version is `COMPLETED`, and not one that a removed rule has dropped or a former destination has
+//! received.
 
 use super::{Head, PendingRange, RANGES_MAX};
 use crate::Version;

@@ -1,4 +1,10 @@
 //! A head's outbox: the events and versions that wait for delivery. It stays small during an outage of any length.
+//!
+//! The change that adds, annotates or removes a version also records what to deliver. Events spill into pages, and the
+//! oldest are dropped when those are full. Versions wait as ranges of serials, and are sent as they are then.
+//!
+//! A range gets a new id whenever it gains a change, and an acknowledgement names the id. Otherwise a version that is
+//! tagged while it is being sent would keep its old tags at the destination.
 
 use super::{Blob, Failure, Head};
 use crate::Event;

@@ -3,6 +3,10 @@
 //! A version is either in the head or live in one page. The ranges of pages do not overlap, but the head may have versions
 //! within them. The newest, the current and the null version are always in the head. Commands change only versions in the head, so
 //! an old version is first *recalled*: the head takes it back, and marks its place in the page as dead.
+//!
+//! So a delete writes no chunk, and works on a full disk. And a conditional put always meets the latest version,
+//! because a delete that would remove the head's last one recalls the next. Each page takes about 130 bytes of the
+//! head, which allows roughly ten million versions of a key.
 
 use super::{Failure, Garbage, Head};
 use crate::{UploadId, Version, object::Piece};

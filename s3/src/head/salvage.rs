@@ -1,4 +1,8 @@
 //! Adds the versions of a head that an accepted loss has dropped to the key's current head.
+//!
+//! A version is added only if all its chunks exist, and after the sweep was paused. Later locks return too, but the
+//! outbox does not, so a replicated bucket needs a resync. A version from before a rotation needs the earlier master
+//! key.
 
 use super::{Command, Context, Failure, Head, HeadKey, ReplicationStep, Scope, StateUpdate, VERSIONS_MAX};
 use crate::{CurrentRecord, Error, Store, Version, chunk::ChunkKey};

@@ -2,6 +2,9 @@
 //!
 //! A head that needs no later field is stored in this schema, and nodes send these messages until the cluster excludes
 //! earlier releases. So those releases serve S3 beside this one.
+//!
+//! A coordinator refuses such a message for a head of a later schema, and the sender repeats it in that. Otherwise a
+//! node that has not heard of the new format could add a plain part to an encrypted upload.
 
 use super::{Change, Command, Context, Garbage, command::Execute, operations};
 use crate::{Attributes, Object, UploadId, object::Extension};

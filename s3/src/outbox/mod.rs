@@ -1,4 +1,4 @@
-//! Delivery of events and replicated versions from the outboxes of heads (docs/internals/s3-internals.md).
+//! Delivery of events and replicated versions from the outboxes of heads.
 //!
 //! Each key has one node as its *courier*. A write sends it a hint, and a scan of the heads' index finds the keys whose hints
 //! were lost. So only the heads are durable, and a destination without a backlog costs nothing.

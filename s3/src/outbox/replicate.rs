@@ -1,4 +1,10 @@
 //! The source's side of replication: sends the versions in a head's pending ranges, newest first.
+//!
+//! A version that fails stays pending alone: the node continues with older ones, and its acknowledgement splits the
+//! range. Otherwise a few refused versions would fill the list, and no later one would be sent.
+//!
+//! A lifecycle rule's delete marker is never sent. It would hide the other cluster's object, which that cluster's rule
+//! for noncurrent versions would then remove.
 
 use super::courier::Courier;
 use crate::{

@@ -1,6 +1,6 @@
 //! Pages: the old versions and events of a key, which its head keeps in chunks so that a put has a flat cost.
 //!
-//! This module reads and writes them. Only the head decides what they mean (docs/internals/s3-internals.md).
+//! This module reads and writes them. Only the head decides what they mean.
 
 mod read;
 mod write;

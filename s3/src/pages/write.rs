@@ -1,6 +1,8 @@
 //! Writes pages: spills the long lists of a head, and compacts pages that have dead versions.
 //!
-//! A page is written into an open upload. One command then swaps it in, unless what it replaces has changed.
+//! A page is written into an open upload. One command then swaps it in, unless what it replaces has changed: a version
+//! may have got a legal hold meanwhile. A page goes to a majority of its owners. If only fallbacks had it, a restore
+//! would give up its versions as lost.
 
 use crate::{
     Bucket, Error, ObjectPart, Store, UploadId, Version,

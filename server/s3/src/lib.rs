@@ -1,8 +1,9 @@
 //! The S3 listener of a node: S3's HTTP API in front of a [`Store`].
 //!
-//! A request passes three layers. `listener` refuses what is not supported, enforces limits and adds CORS headers. The crate
-//! `s3s` checks the signature and parses the request. `operations` asks `gate` for authorization, and calls the store. No
-//! other crate names `s3s`.
+//! A request passes three layers. `listener` refuses what is not supported, enforces limits and adds CORS headers. The
+//! crate `s3s` checks the signature and parses the request. `operations` asks `gate` for authorization, and calls the
+//! store. No other crate names `s3s`, because it has frequent breaking releases and reads the system clock. The
+//! simulator tests the crate below.
 
 mod cors;
 mod error;

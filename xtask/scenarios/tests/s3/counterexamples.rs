@@ -1,4 +1,4 @@
-//! The traces with which the model of replication breaks when one of its rules is left out (docs/internals/s3-internals.md).
+//! The traces with which the model of replication breaks when one of its rules is left out.
 //!
 //! Those with damaged data are in [`replication`](super::replication).
 
