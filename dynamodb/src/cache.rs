@@ -1,4 +1,7 @@
 //! Each node's cache of tables. A change is acknowledged only once every cache must have dropped the old table.
+//!
+//! A write carries the version of the table that it has used. An item with a higher version refuses it, and the node
+//! reloads the table.
 
 use crate::{Table, TableError, TableStore, store::REQUEST_TIMEOUT};
 use parking_lot::Mutex;

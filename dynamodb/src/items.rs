@@ -1,4 +1,7 @@
 //! Reads and writes of single items.
+//!
+//! Items are read in place, because a decoded list of small maps takes a hundred times its stored size. An update
+//! decodes only the top-level attributes that it names.
 
 use crate::{
     CancellationReason, ChangeKind, ITEM_BYTES_MAX, Table, TableError, TableStore, WriteError,

@@ -7,6 +7,10 @@
 //! | pointer of a global index | as that term with the index's own partition key, then the item's key and its length |
 //! | head of a shard | table id, stream id, shard |
 //! | segment | as its head, then the batch number |
+//!
+//! Keys sort as their values do. An *item collection*, the items that share a partition key, lies in one partition,
+//! unless the lowest bit of the table's or index's id spreads it over the ring. `dynamodb/schemas.lock` pins keys,
+//! positions and shapes.
 
 use crate::{
     KeySchema, KeyType, STREAM_SHARDS, SecondaryIndex,

@@ -1,7 +1,20 @@
-//! Tables with DynamoDB's semantics, on core's registers (docs/internals/dynamodb.md).
+//! Tables with DynamoDB's semantics, on core's registers.
 //!
 //! Each item is a register. A write stores the item together with its outbox, from which couriers update the global
 //! indexes and the stream. [`TableStore`] is a node's handle. It knows neither users nor the JSON protocol.
+//!
+//! A put thus takes one consensus round, however many indexes it changes. `rondel-dynamodb-model` has values and
+//! expressions, and `rondel-dynamodb-api` the listener.
+//!
+//! | service | value |
+//! |---|---|
+//! | `ddb-tables` | a table's definition, its version, and its unfinished work |
+//! | `ddb-items` | an item's attributes, index terms and outbox, and the table's version |
+//! | `ddb-pointers` | an entry of a global index, with a token of its item |
+//! | `ddb-shards` | the head of a stream's shard, or one batch of records |
+//!
+//! After an accepted loss these rows may have gone back separately. So every table gets a new stream, and a backfill
+//! writes all pointers again.
 
 mod backup;
 mod cache;

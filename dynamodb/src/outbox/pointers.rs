@@ -4,6 +4,11 @@
 //!
 //! An item that moves within its collection always has a pointer there. The new one is added first, and the old one is only
 //! *retired*: it stays until the queries that have passed the new place must have reached the old one.
+//!
+//! A write notes each pointer that its item gains or loses. A courier reads the item at some token, adds the noted
+//! pointers that it has, only then removes the others unless their tokens are higher, and finally removes the notes up
+//! to that token. A query cleans up the surplus pointers that it meets. `xtask/models/src/pointers.rs` checks these
+//! rules.
 
 use crate::{
     REQUESTS_AT_ONCE, TableError, TableStore,

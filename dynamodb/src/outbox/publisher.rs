@@ -2,6 +2,10 @@
 //!
 //! A publisher reads the head, settles its batch, only then reads the outboxes, and replaces the head by compare-and-set.
 //! So a record that it finds in an outbox is in no earlier batch.
+//!
+//! To *settle* a batch is to store it as a segment, and to trim its records from their outboxes. So an item of the
+//! newest batch that has no majority stalls its shard. A stream has every write that began after it was enabled, and
+//! was acknowledged before it was disabled.
 
 use crate::{
     REQUESTS_AT_ONCE, TableError, TableStore, images,

@@ -1,6 +1,7 @@
 //! The background work of tables. A table's row says what is unfinished, and the first live owner of that row does it.
 //!
-//! Every step is idempotent, so two nodes may work on one table. A pass is short, so that no table holds up the others.
+//! Data is destroyed only by a time that has certainly passed. Every step is idempotent, so two nodes may work on one
+//! table. A pass is short, so that no table holds up the others.
 
 mod backfill;
 mod expiry;
