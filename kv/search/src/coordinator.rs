@@ -1,5 +1,16 @@
 //! The coordinator of a search. It gathers the term statistics, then each node's best hits, and then reads those hits
 //! from a quorum. So a returned document is as current as a get's, and matches the query.
+//!
+//! The index stores no values, and an owner may have missed a delete. So if the quorum's digest differs from a hit's,
+//! the query is evaluated again on the quorum's version. A CRDT that matches only after a merge of two replicas is
+//! found once repair has merged them.
+//!
+//! Where several owners answer for a partition, their hits are united. The count is the highest of theirs, and is
+//! marked as inexact unless the page holds all hits. For consistent keys, a majority with the same checksum of its
+//! matches outvotes the others, since it intersects every write quorum. Sloppy quorums need not intersect, so ordinary
+//! buckets have no vote.
+//!
+//! All nodes score with the same statistics, or a word that is rare on one node would lift that node's documents.
 
 mod admission;
 mod cursor;

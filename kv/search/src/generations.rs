@@ -3,6 +3,10 @@
 //! A node builds the generation that the definitions ask for beside the one that it searches, and keeps both current.
 //! [`Generations`] decides, without I/O, when to switch and what to delete. Those decisions affect only availability: a
 //! search names its generation, and an owner answers for no other.
+//!
+//! A coordinator switches once all available members have built the new generation, and keeps the old one until none
+//! searches it. If each switched when its own build ended, the fastest could delete the old generation while neither
+//! has two owners up. A node that reaches fewer than half of the members neither switches nor deletes.
 
 use crate::spec::IndexSpec;
 use serde::{Deserialize, Serialize};

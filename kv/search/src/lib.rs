@@ -1,8 +1,12 @@
 //! Distributed full-text search over the objects of `rondel-kv` and the CRDTs of `rondel-dt`.
 //!
-//! Each node derives its indexes from its own rows, so nothing of an index is replicated. A search is a
-//! [coverage query](rondel_core::local): it finds every write that was acknowledged before it, or fails and says why.
-//! `docs/internals/search-internals.md` has the rules.
+//! Each node derives its indexes from its own rows, so nothing of an index is replicated. A search is a [coverage
+//! query](rondel_core::local): it finds every write that was acknowledged before it, or fails and says why.
+//!
+//! Handoff, repair and restores thus need no code for search. The cost is that each replica is indexed separately, and
+//! that a node compares its index with its rows after a crash. A node has one set of segments for each index and
+//! service, since one for each partition would mean thousands of files. The scenarios are in
+//! `xtask/scenarios/tests/search/`.
 
 mod coordinator;
 mod definitions;

@@ -2,6 +2,8 @@
 //!
 //! A node sends one tally for all its partitions. If owners overlap only in part, as with a node down, no choice of
 //! their tallies is right. The coordinator then asks again for one tally per group of partitions with the same owners.
+//!
+//! If the owners' checksums of their matches differ, one owner's tally is used and marked as inexact.
 
 use rondel_fulltext::Tally;
 use serde::{Deserialize, Serialize};

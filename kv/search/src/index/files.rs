@@ -1,6 +1,9 @@
 //! The files of an index: immutable segments, and a manifest that lists them. All functions that touch the disk block.
 //!
 //! A segment is synced before a manifest names it, and removed after no manifest does.
+//!
+//! A corrupt segment is left out, and the sums then show which cells to index again. Files are read through `env`
+//! without `mmap`, so that the simulator runs the same code.
 
 use super::{Context, Fault};
 use crate::spec::PartSpec;

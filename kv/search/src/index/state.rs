@@ -1,4 +1,11 @@
 //! The state that lanes, the indexer and searches share: the queue of changed keys, and the segments that are current.
+//!
+//! A lane reports a key after the store has the batch, and before the write is acknowledged. Any earlier, and the
+//! indexer could read the old row and never learn of the new one. Lanes never wait for an index: a full queue makes
+//! cells unverified, and backpressure applies before a write begins.
+//!
+//! A node answers for a partition only once it has indexed all that was reported before the question, and no cell of it
+//! is unverified. Otherwise a new owner would answer with all rows but half of the documents.
 
 use super::{CELLS, cell_of};
 use crate::{

@@ -4,6 +4,14 @@
 //! *residue*: a sum of digests of rows in buckets that it does not cover. If the two add up to the store's sum, the
 //! index has exactly the rows that it should, since a digest depends on its key. That holds however outdated the residue
 //! is: a wrong one only causes a comparison. So the index may be saved at any moment, and ahead of the store.
+//!
+//! Recording only the store's sum would not do. The indexer may have read a newer row that a power failure then undoes,
+//! and the sum would be right again. Three further rules keep the sums honest:
+//!
+//! * Residues are discarded when a bucket is attached, or its rows would never be indexed.
+//! * The rows of a detached bucket are deleted by their keys, and their digests move to the residues.
+//! * A comparison only yields keys, whose rows are read again. Otherwise it could delete a document that was written
+//!   meanwhile.
 
 use super::{
     CELLS, Fault, cell_of,

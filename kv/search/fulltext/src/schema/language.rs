@@ -2,6 +2,9 @@
 //!
 //! Most custom schemas began as a copy of that schema, so refusing one language would refuse them all. A step
 //! becomes the closest one that Rondel has, or has no effect. Either way, a word still finds itself.
+//!
+//! Stemmers become their language's Snowball stemmer, `GermanNormalization` becomes `ASCIIFolding`, and the `Classic`,
+//! `Japanese` and `Thai` tokenizers become `Standard`.
 
 use super::{
     SchemaError,
