@@ -182,24 +182,24 @@ pub struct Metrics {
 
 impl Metrics {
     pub fn new(recorder: &SharedRecorder, services: &[&'static str]) -> Self {
-        let quorum_reads = |path: &'static str| {
-            counter!(description: "quorum reads coordinated: fast if the first R owners agreed, else full",
-                unit: Unit::Count, "rondel_core_quorum_reads_total", "path" => path)
-        };
-        let bulk_writes = |path: &'static str| {
-            counter!(description: "writes of bulk loads, by how they were replicated",
-                unit: Unit::Count, "rondel_core_bulk_writes_total", "path" => path)
-        };
-        let delta_writes = |outcome: &'static str| {
-            counter!(description: "replica writes sent as deltas, by whether the replica applied them or needed the whole item",
-                unit: Unit::Count, "rondel_core_delta_writes_total", "outcome" => outcome)
-        };
-        let partition_queries = |asked: &'static str| {
-            counter!(description: "pages of index queries on one partition, by whether only its owners or all members were asked",
-                unit: Unit::Count, "rondel_core_partition_queries_total", "asked" => asked)
-        };
-
         metrics::with_local_recorder(recorder.as_ref(), || {
+            let quorum_reads = |path: &'static str| {
+                counter!(description: "quorum reads coordinated: fast if the first R owners agreed, else full",
+                    unit: Unit::Count, "rondel_core_quorum_reads_total", "path" => path)
+            };
+            let bulk_writes = |path: &'static str| {
+                counter!(description: "writes of bulk loads, by how they were replicated",
+                    unit: Unit::Count, "rondel_core_bulk_writes_total", "path" => path)
+            };
+            let delta_writes = |outcome: &'static str| {
+                counter!(description: "replica writes sent as deltas, by whether the replica applied them or needed the whole item",
+                    unit: Unit::Count, "rondel_core_delta_writes_total", "outcome" => outcome)
+            };
+            let partition_queries = |asked: &'static str| {
+                counter!(description: "pages of index queries on one partition, by whether only its owners or all members were asked",
+                    unit: Unit::Count, "rondel_core_partition_queries_total", "asked" => asked)
+            };
+
             Self {
                 lane: LaneMetrics {
                     batch_jobs: histogram!(description: "jobs per lane batch", unit: Unit::Count, "rondel_core_lane_batch_jobs"),
