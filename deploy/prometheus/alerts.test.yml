@@ -213,7 +213,7 @@ tests:
             exp_annotations:
               summary: Nodes may disagree on users, bucket types and members, and may refuse to change them.
               description: 2 of the nodes of rondel report a fork of the cluster state.
-              runbook: docs/operating/operations.md#the-cluster-state-has-forked
+              runbook: docs/operating/members.md#resolving-a-fork
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 45m

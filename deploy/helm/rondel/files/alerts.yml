@@ -44,7 +44,7 @@ groups:
         annotations:
           summary: Nodes may disagree on users, bucket types and members, and may refuse to change them.
           description: "{{ $value }} of the nodes of {{ $labels.job }} report a fork of the cluster state."
-          runbook: docs/operating/operations.md#the-cluster-state-has-forked
+          runbook: docs/operating/members.md#resolving-a-fork
 
       # 1–2 members have one voter, 3–4 have three, and more have five. Changes stop when a majority of them is down.
       - record: instance:rondel_majority_down
@@ -66,7 +66,7 @@ groups:
         annotations:
           summary: The clients of one node read stale data, and can't use consistent keys. The other nodes keep their majority.
           description: "{{ $labels.instance }} is cut off from most voters."
-          runbook: docs/operating/health.md#a-node-is-cut-off
+          runbook: docs/operating/operations.md#members-cannot-reach-each-other
 
       - alert: RondelDiskHung
         expr: rondel_disk_hung == 1
@@ -75,7 +75,7 @@ groups:
         annotations:
           summary: One node stores no writes, so its partitions have one replica less.
           description: "The disk of {{ $labels.instance }} does not finish its syncs."
-          runbook: docs/operating/health.md#a-disk-hangs
+          runbook: docs/operating/operations.md#the-disk-reports-an-error
 
       - alert: RondelDataMissing
         expr: max by (job) (rondel_nodes_with_missing_data) > 0
@@ -93,7 +93,7 @@ groups:
         annotations:
           summary: Linked clusters, S3 remotes and webhooks receive nothing.
           description: "{{ $labels.job }} waits for `rondel cluster confirm-move` or `rondel cluster confirm-copy`."
-          runbook: docs/operating/members.md#when-the-cluster-asks
+          runbook: docs/operating/members.md#copying-or-moving-a-whole-cluster
 
       - alert: RondelMemberReplaced
         expr: sum by (job) (increase(rondel_core_members_replaced_total[6h])) > 0
@@ -101,7 +101,7 @@ groups:
         annotations:
           summary: The cluster has one node less, so the others carry more data and requests.
           description: "{{ $labels.job }} has removed a member that was down for too long."
-          runbook: docs/operating/health.md#replacing-dead-nodes-automatically
+          runbook: docs/operating/members.md#replacing-dead-nodes-automatically
 
       - alert: RondelSlotsUnfilled
         expr: rondel_unfilled_slots > 0
@@ -110,7 +110,7 @@ groups:
         annotations:
           summary: Some partitions have one replica less, so a second failure stops their consistent keys.
           description: "{{ $labels.instance }} has yet to fill {{ $value }} slots of a lost store."
-          runbook: docs/operating/health.md#slots-are-unfilled
+          runbook: docs/operating/operations.md#troubleshooting
 
       - alert: RondelNValChangeSlow
         expr: max by (job) (rondel_core_replica_moves) > 0
@@ -119,7 +119,7 @@ groups:
         annotations:
           summary: Keys may have only their former replicas, and writes wait for more replicas than usual.
           description: "{{ $value }} changes of n_val in {{ $labels.job }} have not ended."
-          runbook: docs/using/bucket-types.md#changing-n_val
+          runbook: docs/using/data-model.md#changing-n_val
 
       - alert: RondelMajorityDown
         expr: |
@@ -145,7 +145,7 @@ groups:
         annotations:
           summary: Clients can't use one of the cluster's features.
           description: "The capability {{ $labels.capability }} of {{ $labels.job }} is unavailable."
-          runbook: docs/operating/monitoring.md#a-capability-is-unavailable
+          runbook: docs/operating/monitoring.md#health-per-capability
 
       # A node that is not ready may not have found the other members yet.
       - alert: RondelRegistersUnavailable
@@ -171,7 +171,7 @@ groups:
         annotations:
           summary: One voter does not vote, which may block changes of members, bucket types and users.
           description: "{{ $labels.instance }} has restarted or was rolled back, and does not vote until it is confirmed."
-          runbook: docs/operating/operations.md#a-voter-stays-unconfirmed
+          runbook: docs/operating/members.md#confirming-restarted-voters
 
       - alert: RondelNodeDoesNotServe
         expr: |
@@ -286,7 +286,7 @@ groups:
         annotations:
           summary: Clients that verify certificates can't connect after this certificate expires.
           description: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
-          runbook: docs/operating/operations.md#a-certificate-is-expiring
+          runbook: docs/operating/security.md#certificates
 
       - alert: RondelUserCertificateEnds
         expr: max by (job) (rondel_cli_user_certificates_expiring) > 0
@@ -295,7 +295,7 @@ groups:
         annotations:
           summary: An application can't log in after its certificate expires.
           description: "A user of {{ $labels.job }} logs in with a certificate that is due for renewal. `rondel doctor` names the user."
-          runbook: docs/operating/operations.md#a-certificate-is-expiring
+          runbook: docs/operating/security.md#certificates
 
       # A node without such a CA reports 0.
       - alert: RondelCaEnds
@@ -305,7 +305,7 @@ groups:
         annotations:
           summary: Certificates can't be verified after their CA expires.
           description: "A CA of {{ $labels.job }} ({{ $labels.ca }}) expires in {{ $value | humanizeDuration }}."
-          runbook: docs/operating/operations.md#a-certificate-is-expiring
+          runbook: docs/operating/security.md#certificates
 
   - name: rondel-disks
     rules:
@@ -334,7 +334,7 @@ groups:
         annotations:
           summary: Deleted data stays on the disk of one node, and its writes may be delayed and then refused.
           description: "A merge or conversion on {{ $labels.instance }} waits for {{ $value | humanize1024 }}B more of free disk space."
-          runbook: docs/operating/operations.md#merges-are-behind
+          runbook: docs/operating/operations.md#troubleshooting
 
       - alert: RondelMergesBehind
         expr: |
@@ -346,7 +346,7 @@ groups:
         annotations:
           summary: Writes to one node are delayed or soon will be, and may then be refused.
           description: "The merges of {{ $labels.instance }} are behind, or lack disk space or file descriptors."
-          runbook: docs/operating/operations.md#merges-are-behind
+          runbook: docs/operating/operations.md#troubleshooting
 
       - alert: RondelStoreStopped
         expr: rondel_core_store_failed == 1
@@ -399,7 +399,7 @@ groups:
         annotations:
           summary: Hinted handoff is stalled, so some writes are missing on one of their owners.
           description: "{{ $value }} hints are waiting for {{ $labels.member }}, and their number is not falling."
-          runbook: docs/operating/operations.md#hinted-handoff-is-stalled
+          runbook: docs/operating/operations.md#replicas-differ-or-are-not-compared
 
       - alert: RondelCopiesDiffer
         expr: increase(rondel_core_exchanged_rows_total[10m]) > 0
@@ -417,7 +417,7 @@ groups:
         annotations:
           summary: Two members can't reach each other, and depend on a third that relays between them.
           description: "{{ $value }} connections of {{ $labels.instance }} go through a relay."
-          runbook: docs/operating/networks.md#cut-links
+          runbook: docs/operating/operations.md#members-cannot-reach-each-other
 
       # A member without data has nothing to compare, and anti-entropy skips a member whose disk is full.
       - alert: RondelCopiesNotCompared
@@ -475,7 +475,7 @@ groups:
         annotations:
           summary: One node forwards its writes to another coordinator, and may refuse certificates and S3 signatures.
           description: "The clock of {{ $labels.instance }} differs from the other nodes by {{ $value | humanizeDuration }}."
-          runbook: docs/operating/clocks.md#one-clock-is-wrong
+          runbook: docs/operating/operations.md#one-clock-is-wrong
 
       - alert: RondelClocksJumped
         expr: abs(rondel_core_clock_jump_seconds) > 60
@@ -484,7 +484,7 @@ groups:
         annotations:
           summary: Most clocks have jumped. If the new time lasts for a day, the cluster deletes data by it.
           description: "{{ $labels.instance }} has seen most clocks jump by {{ $value | humanizeDuration }}."
-          runbook: docs/operating/clocks.md#most-clocks-are-wrong
+          runbook: docs/operating/operations.md#most-clocks-are-wrong
 
       - alert: RondelLinkLags
         expr: |
@@ -523,7 +523,7 @@ groups:
         annotations:
           summary: New definitions are refused once a fixed capacity is full.
           description: "{{ $labels.capacity }} of {{ $labels.job }} is {{ $value | humanizePercentage }} used."
-          runbook: docs/operating/operations.md#a-capacity-is-nearly-full
+          runbook: docs/operating/operations.md#troubleshooting
 
       - alert: RondelCollectionBlocked
         expr: max by (job) (rondel_collection_blocked) == 1
@@ -541,7 +541,7 @@ groups:
         annotations:
           summary: Writes that need more room are refused once a storage quota is full.
           description: "A {{ $labels.scope }} quota of {{ $labels.job }} is {{ $value | humanizePercentage }} used."
-          runbook: docs/operating/monitoring.md#a-quota-is-nearly-full
+          runbook: docs/operating/operations.md#troubleshooting
 
       # For daily backups. A cluster that never had a backup lacks the metric.
       - alert: RondelBackupOld
@@ -551,7 +551,7 @@ groups:
         annotations:
           summary: A restore would lose more than a day of writes.
           description: "The last complete backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old."
-          runbook: docs/operating/monitoring.md#the-last-backup-is-old
+          runbook: docs/operating/backup.md#scheduling-backups
 
       # An index that is being built is expected to lag. An indexer that has failed starts again every few seconds.
       - alert: RondelSearchBehind
@@ -564,7 +564,7 @@ groups:
         annotations:
           summary: Searches use other replicas, and wait or fail if too few have a current index.
           description: "A search index on {{ $labels.instance }} lags by over 10 seconds, or has stopped."
-          runbook: docs/operating/monitoring.md#a-search-index-is-behind
+          runbook: docs/operating/operations.md#troubleshooting
 
       - alert: RondelHooksFail
         expr: sum by (job) (increase(rondel_script_hook_calls_total{outcome="failed"}[3m])) > 0
@@ -573,7 +573,7 @@ groups:
         annotations:
           summary: A failed pre-commit hook refuses its write, and a failed post-commit hook is not repeated.
           description: "{{ $value | humanize }} calls of hooks in {{ $labels.job }} failed within 3 minutes."
-          runbook: docs/operating/monitoring.md#hooks-fail-or-are-behind
+          runbook: docs/operating/operations.md#troubleshooting
 
       - alert: RondelHooksBehind
         expr: rondel_script_hook_backlog_writes >= 128
@@ -582,7 +582,7 @@ groups:
         annotations:
           summary: Post-commit hooks run late, and writers may have to wait for them.
           description: "{{ $value }} writes on {{ $labels.instance }} wait for their post-commit hooks."
-          runbook: docs/operating/monitoring.md#hooks-fail-or-are-behind
+          runbook: docs/operating/operations.md#troubleshooting
 
       - alert: RondelAuditEventsLost
         expr: increase(rondel_cli_audit_lost_total[1h]) > 0
@@ -590,7 +590,7 @@ groups:
         annotations:
           summary: The audit log is incomplete.
           description: "{{ $labels.instance }} has dropped about {{ $value | humanize }} audit events in the last hour."
-          runbook: docs/operating/audit-log.md#lost-events
+          runbook: docs/operating/operations.md#troubleshooting
 
       - alert: RondelJobsFail
         expr: |
@@ -602,7 +602,7 @@ groups:
         annotations:
           summary: MapReduce jobs fail.
           description: "{{ $value | humanizePercentage }} of the jobs in {{ $labels.job }} fail, time out or are refused."
-          runbook: docs/operating/monitoring.md#jobs-fail
+          runbook: docs/operating/operations.md#troubleshooting
 
   - name: rondel-entities
     rules:
@@ -613,7 +613,7 @@ groups:
         annotations:
           summary: Entities keep refusing calls.
           description: "{{ $labels.instance }} refuses {{ $value | humanize }} calls a second, for lack of room."
-          runbook: docs/building/operating.md#entities-refuse-calls
+          runbook: docs/building/deploying.md#entities-refuse-calls
 
       - alert: RondelEntitySendsLag
         expr: max by (job, type) (rondel_entity_outbox_age_seconds) > 600
@@ -622,7 +622,7 @@ groups:
         annotations:
           summary: A send of an entity does not arrive.
           description: "A send of {{ $labels.type }} has waited for {{ $value | humanizeDuration }}."
-          runbook: docs/building/operating.md#sends-are-stuck
+          runbook: docs/building/deploying.md#sends-are-stuck
 
       - alert: RondelEntityMethodMissing
         expr: max by (job, type) (rondel_entity_missing_methods) > 0
@@ -631,7 +631,7 @@ groups:
         annotations:
           summary: Stored sends name a method that a release lacks.
           description: "Sends of {{ $labels.type }} wait for a release that has their method."
-          runbook: docs/building/operating.md#sends-are-stuck
+          runbook: docs/building/deploying.md#sends-are-stuck
 
       - alert: RondelEntityStateLarge
         expr: max by (job, type) (rondel_entity_state_bytes) > 196608
@@ -640,7 +640,7 @@ groups:
         annotations:
           summary: An entity's state nears its limit.
           description: "A state of {{ $labels.type }} has {{ $value | humanize1024 }}B of 256 KiB."
-          runbook: docs/building/operating.md#a-state-nears-its-limit
+          runbook: docs/building/deploying.md#a-state-nears-its-limit
 
       - alert: RondelEntityLeasesLost
         # One stall loses many leases at once, so only losses that recur count.
@@ -650,7 +650,7 @@ groups:
         annotations:
           summary: A node keeps losing the leases for its entities.
           description: "{{ $labels.instance }} does not renew its leases in time, and drops its instances."
-          runbook: docs/building/operating.md#entities-lose-their-leases
+          runbook: docs/building/deploying.md#entities-lose-their-leases
 
   - name: rondel-workers
     rules:
@@ -664,7 +664,7 @@ groups:
         annotations:
           summary: A function of a service has panicked, blocked or crashed.
           description: "{{ $labels.callback }} of {{ $labels.owner }} had a {{ $labels.kind }} on {{ $labels.instance }}."
-          runbook: docs/building/handlers.md#finding-a-callbacks-bugs
+          runbook: docs/building/deploying.md#finding-a-callbacks-bugs
 
       - alert: RondelWorkerUnhealthy
         # A node that is out of service has its own alert.
@@ -674,7 +674,7 @@ groups:
         annotations:
           summary: Background work has panicked, hangs, or keeps failing.
           description: "The worker {{ $labels.worker }} of {{ $labels.instance }} is unhealthy."
-          runbook: docs/operating/workers.md#responding-to-an-unhealthy-worker
+          runbook: docs/operating/operations.md#troubleshooting
 
   - name: rondel-transfers
     rules:
@@ -685,7 +685,7 @@ groups:
         annotations:
           summary: Large requests wait for slow clients, or are refused.
           description: "The spool of {{ $labels.instance }} is full or failing."
-          runbook: docs/using/limits.md#slow-clients
+          runbook: docs/operating/operations.md#troubleshooting
 
       - alert: RondelMemoryShort
         expr: rate(rondel_core_memory_refusals_total[2m]) > 0
@@ -694,7 +694,7 @@ groups:
         annotations:
           summary: Requests for large values are refused for lack of memory.
           description: "{{ $labels.instance }} has more such requests than it can serve in time."
-          runbook: docs/operating/sizing.md#large-values
+          runbook: docs/operating/production.md#large-values
 
   - name: rondel-transactions
     rules:
@@ -707,7 +707,7 @@ groups:
         annotations:
           summary: Backups, and requests for a key that a transaction has locked, fail.
           description: "A key in {{ $labels.job }} has been locked for {{ $value | humanizeDuration }}."
-          runbook: docs/operating/operations.md#a-key-stays-locked
+          runbook: docs/operating/operations.md#consistent-keys-are-unavailable
 
       - alert: RondelTransactionsConflict
         expr: |
@@ -721,7 +721,7 @@ groups:
         annotations:
           summary: Transactions fail because too many of them need the same keys.
           description: "{{ $value | humanizePercentage }} of the transactions in {{ $labels.job }} fail on locked or changed keys."
-          runbook: docs/operating/monitoring.md#transactions-conflict
+          runbook: docs/operating/operations.md#transactions-conflict
 
   - name: rondel-feeds
     rules:
@@ -732,7 +732,7 @@ groups:
         annotations:
           summary: A change feed will expire unless its consumer catches up.
           description: "A change in {{ $labels.job }} has been pending for {{ $value | humanizePercentage }} of its feed's retention."
-          runbook: docs/operating/monitoring.md#a-feed-lags
+          runbook: docs/operating/operations.md#a-consumer-is-behind
 
       - alert: RondelFeedDeadLetters
         expr: sum by (job) (increase(rondel_core_feed_dead_letters_total[1h])) > 0
@@ -740,7 +740,7 @@ groups:
         annotations:
           summary: A change feed has given up on changes, which its consumer now lacks.
           description: "New dead letters in {{ $labels.job }} in the last hour: about {{ $value | humanize }}."
-          runbook: docs/operating/monitoring.md#a-feed-has-dead-letters
+          runbook: docs/using/feeds.md#dead-letters
 
       - alert: RondelFeedExpired
         expr: max by (job) (rondel_core_feeds_expired) > 0
@@ -749,7 +749,7 @@ groups:
         annotations:
           summary: The consumer of a change feed gets no more changes, and may have missed some.
           description: "Expired feeds in {{ $labels.job }}: {{ $value }}."
-          runbook: docs/operating/monitoring.md#a-feed-has-expired
+          runbook: docs/using/feeds.md#expiry
 
       - alert: RondelWorkPaused
         expr: max by (job) (rondel_delegations_paused) > 0
@@ -768,7 +768,7 @@ groups:
         annotations:
           summary: Some S3 objects have lost data, and can't be downloaded.
           description: "{{ $value | humanize }} reads on {{ $labels.instance }} found a chunk missing within an hour."
-          runbook: docs/using/s3.md#checking-objects
+          runbook: docs/operating/operations.md#s3-objects-are-damaged
 
       - alert: RondelS3SweepStopped
         expr: max by (job) (rondel_s3_sweep_stopped) > 0
@@ -777,7 +777,7 @@ groups:
         annotations:
           summary: S3 objects or buckets may have been lost, and their data still takes disk space.
           description: "The sweep of {{ $labels.job }} deletes nothing: a loss was accepted, or too much data is unreferenced."
-          runbook: docs/using/s3.md#when-the-sweep-stops
+          runbook: docs/operating/operations.md#s3-garbage-collection-has-stopped
 
       # The collector waits while a partition has no majority.
       - alert: RondelS3CollectorBehind
@@ -789,7 +789,7 @@ groups:
         annotations:
           summary: Deleted and replaced S3 objects still take disk space, and count towards quotas.
           description: "The garbage collector of {{ $labels.job }} has not completed a pass for {{ $value | humanizeDuration }}."
-          runbook: docs/using/s3.md#garbage-collection
+          runbook: docs/operating/operations.md#s3-garbage-collection-has-stopped
 
       - alert: RondelS3KeyMissing
         expr: rondel_s3_master_keys_missing > 0
@@ -798,7 +798,7 @@ groups:
         annotations:
           summary: Requests for encrypted S3 objects fail on a node.
           description: "{{ $labels.instance }} lacks {{ $value }} of the master keys in use."
-          runbook: docs/operating/monitoring.md#an-s3-master-key-is-missing
+          runbook: docs/operating/operations.md#an-s3-master-key-is-missing
 
       - alert: RondelS3KeyFileFails
         expr: rondel_s3_key_file_failing > 0 unless rondel_s3_master_keys_missing > 0
@@ -807,7 +807,7 @@ groups:
         annotations:
           summary: A node will lack an S3 master key after its next restart.
           description: "{{ $labels.instance }} can't load its s3.key_file, or has a key only in memory."
-          runbook: docs/operating/monitoring.md#an-s3-master-key-is-missing
+          runbook: docs/operating/operations.md#an-s3-master-key-is-missing
 
       - alert: RondelS3ReplicationLags
         expr: max by (job) (rondel_s3_replication_lag_seconds) > 300
@@ -816,7 +816,7 @@ groups:
         annotations:
           summary: The replica of an S3 bucket lacks recent versions.
           description: "S3 replication from {{ $labels.job }} is {{ $value | humanizeDuration }} behind."
-          runbook: docs/operating/monitoring.md#s3-replication-or-events-lag
+          runbook: docs/operating/operations.md#a-consumer-is-behind
 
       - alert: RondelS3EventsLag
         expr: max by (job) (rondel_s3_event_lag_seconds) > 300
@@ -825,7 +825,7 @@ groups:
         annotations:
           summary: S3 event notifications are late.
           description: "An event in {{ $labels.job }} has been pending for {{ $value | humanizeDuration }}."
-          runbook: docs/operating/monitoring.md#s3-replication-or-events-lag
+          runbook: docs/operating/operations.md#a-consumer-is-behind
 
       - alert: RondelS3EventsDropped
         expr: sum by (job) (increase(rondel_s3_events_dropped_total[1h])) > 0
@@ -833,7 +833,7 @@ groups:
         annotations:
           summary: Some S3 event notifications will never be delivered.
           description: "{{ $labels.job }} has dropped {{ $value | humanize }} events within an hour."
-          runbook: docs/operating/monitoring.md#s3-replication-or-events-lag
+          runbook: docs/operating/operations.md#a-consumer-is-behind
 
   - name: rondel-dynamodb
     rules:
@@ -844,7 +844,7 @@ groups:
         annotations:
           summary: A table's stream or global index lacks recent changes.
           description: "A change in {{ $labels.job }} has been pending for {{ $value | humanizeDuration }}."
-          runbook: docs/operating/monitoring.md#a-stream-or-global-index-lags
+          runbook: docs/operating/operations.md#a-consumer-is-behind
 
       - alert: RondelTableWritesThrottled
         expr: sum by (job) (rate(rondel_dynamodb_outbox_full_total[3m])) > 0
@@ -853,4 +853,4 @@ groups:
         annotations:
           summary: Items change faster than their table's stream or global indexes can follow.
           description: "{{ $labels.job }} throttles {{ $value | humanize }} writes per second."
-          runbook: docs/operating/monitoring.md#a-stream-or-global-index-lags
+          runbook: docs/operating/operations.md#a-consumer-is-behind
