@@ -1,4 +1,7 @@
 //! The headers that are stored with an object, and sent back by reads.
+//!
+//! They may have any text in UTF-8, and come back as they were sent. As on Amazon, user metadata that is not ASCII
+//! comes back as an encoded word (RFC 2047). Repeated headers, except `Content-Type`, are joined with commas.
 
 use super::{dto, form::Form};
 use http::{HeaderMap, HeaderName, HeaderValue};

@@ -1,4 +1,6 @@
 //! Escapes the control characters in XML responses, which `s3s` writes raw.
+//!
+//! XML 1.0 parsers refuse most such references, so a client must list those keys with `encoding-type=url`.
 
 use s3s::Body;
 

@@ -2,7 +2,11 @@
 //! then enables security and tests authentication with each client.
 //!
 //! The suites are fetched from GitHub at pinned commits into `target/clients`, and run unmodified. Tests are skipped if
-//! they need a feature that Rondel lacks, or connect to another machine.
+//! they need a feature that Rondel lacks, or connect to another machine. Each client's module lists them in `LEFT_OUT`.
+//! The suites' own security tests and those of time series do not run. The command needs Git, and `go`, `npm`, or
+//! `rebar3` with Erlang.
+//!
+//! The Python client's suite runs in CI, from `cli/tests/acceptance/python_client.rs`.
 
 mod erlang;
 mod go;
