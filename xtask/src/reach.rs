@@ -1,4 +1,7 @@
 //! Measures which code of the kernel, `kv` and `dt` the simulator runs, by LLVM's source-based coverage.
+//!
+//! It builds the workspace's crates a second time, and needs `llvm-cov` and `llvm-profdata` in the version that `rustc
+//! -vV` names.
 
 use crate::forward::{self, ForwardedArgs};
 use anyhow::{Context, ensure};

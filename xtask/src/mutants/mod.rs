@@ -1,7 +1,10 @@
-//! Mutation testing: shows that each checker of the simulator can fail (docs/internals/simulation.md).
+//! Mutation testing: shows that each checker of the simulator can fail.
 //!
 //! A mutant is a [`patch`] that plants one bug. The bug is active only while an environment variable names the mutant, so
 //! one build of a patched [`tree`] serves all mutants, and also the control runs without a bug.
+//!
+//! For each mutant, up to 100 seeds run until one fails with the expected message. The same seed must pass without the
+//! bug.
 
 pub(crate) mod patch;
 mod tree;

@@ -2,6 +2,9 @@
 //!
 //! Each attempt has the origin that a listener would give it. Some first attempts are held back until the client has gone on.
 //! The ledger takes the whole call for one write, which can't take effect once the call has succeeded.
+//!
+//! The calls stay within the limits of that guarantee. Touches, additions to CRDTs, multipart uploads and writes of
+//! tables are sent only once, and once a clock has been wrong, so are the writes of ordinary keys.
 
 use super::{
     client::{Checked, Client},

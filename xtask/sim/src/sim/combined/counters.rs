@@ -1,7 +1,7 @@
 //! Counters with the history of many restarts, which must keep their sums when they are folded.
 //!
-//! One map lives through all episodes, and is folded in the runs that collect tombstones. Every run ends with a fold of
-//! a second map, during increments, a removal and a fault.
+//! One map lives through all episodes, and is folded in the runs that collect tombstones. The script `folding` ends
+//! with a fold of a second map, during increments, a removal and a fault.
 
 use super::{
     driver::Driver,

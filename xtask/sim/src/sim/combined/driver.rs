@@ -1,4 +1,7 @@
 //! Performs the episodes of a run in order, runs clients during them, and checks the cluster after each.
+//!
+//! At the end, each search index must match its node's rows and answer as a rebuilt one does, and no S3 chunk may
+//! outlive its object.
 
 use super::{
     Episode, Focus, JudgedCounts, LatencyCounts, Scenario,

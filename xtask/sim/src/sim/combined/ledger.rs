@@ -2,6 +2,28 @@
 //!
 //! Each put writes a unique *version*, so the state of any key is a set of versions. A key's record begins at a
 //! *checkpoint*, at which its state was certain.
+//!
+//! * A response contains no version that was refused or never written, and reflects every write that was acknowledged
+//!   before the request.
+//! * A request reports a conflict only if another write has competed with it.
+//! * A value never counts as newer than a write that has replaced it.
+//! * The history of each consistent key and S3 key is linearizable. Fencing tokens grow, even across restores.
+//!
+//! A checker accepts an anomaly only where no design could prevent it, or where the manual names it as the price of a
+//! choice. The ledger excuses these:
+//!
+//! * A write whose outcome was unknown takes effect late, or never.
+//! * A sibling is missing after a touch, since a touched value loses to any newer sibling.
+//! * A response is stale, with sloppy quorums under several faults or with fewer than three replicas, or during a
+//!   rollback. It must still have the checkpoint's state or a later write.
+//! * A read with default quorums misses a write for half a second, because a fallback has answered for a slow owner.
+//! * A replaced put or a removed element returns, if a client or node has repeated a write whose reply was lost.
+//! * A write without siblings loses to an earlier one that it has not read, during races and faults if they are under 6
+//!   s apart, or once a clock has been wrong.
+//! * A key goes back to the checkpoint, from an accepted loss until the salvage or restore.
+//! * A key holds any version that was once written, after a change of `allow_mult` or `last_write_wins`, or after a
+//!   rewind or restore whose effect is uncertain. The ledger does not model these.
+//! * A request is refused as overloaded without a fault, where one row exceeds a small store's backlog limit.
 
 use super::{bank::Books, loss::Loss, site::CheckResult, touches::Touches};
 use std::{

@@ -7,6 +7,8 @@
 //! of [`availability`], [`failover`], [`time`] or [`overload`]. The first violation that is not a known failure ends the run.
 //!
 //! A run with a narrower [`Focus`] plays one long episode, on nodes that have only the services that it needs.
+//!
+//! These runs do not cover users, the client protocols or long frames.
 
 mod admin;
 mod application;

@@ -1,5 +1,7 @@
 //! Starved machines and floods of writes. The [recovery oracle](super::recovery) judges the cluster afterwards, on machines
 //! and links that are still slow.
+//!
+//! Every acknowledged write of a flood must get three replicas.
 
 use super::{
     client::Contract,

@@ -1,6 +1,10 @@
 //! Durable tasks that come due during each episode, and the check of their attempts.
 //!
 //! They are not a [`Workload`](super::workloads::Workload), because backups and links don't carry them.
+//!
+//! A task may be lost only with all its replicas, and may succeed twice only if a fault can have kept its node from
+//! recording the first success. Its attempts share a run id and get rising tokens. They may overlap only while a node
+//! is paused or a clock is wrong, and start early only while a clock is wrong.
 
 use super::{
     Episode,

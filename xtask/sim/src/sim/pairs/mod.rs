@@ -3,6 +3,8 @@
 //! Nodes are down for minutes and miss thousands of writes. Each key has one writer, so its valid values are known
 //! ([`book`]). Every key, the key listing and the terms of an index are read through every node: during the faults,
 //! immediately after them, and when the cluster is idle ([`mod@play`]).
+//!
+//! Any 136 consecutive seeds cover every pair once. If both faults can destroy a store, each key gets five replicas.
 
 mod book;
 mod few;

@@ -2,6 +2,11 @@
 //!
 //! Clients ([`load`]) and the outbox's [`transport`] record everything in a [`journal`]. A checkpoint waits for the outbox
 //! to drain, checks each version's history against the [`model`], and compares the replica with its source.
+//!
+//! Each version's history is linearizable, including its bytes, tags and lock. Nothing removes a locked version or
+//! weakens its lock, even if all clocks but one are days ahead. A key's events arrive in the order of their sequencers,
+//! which follows real time. An accepted loss may drop undelivered events, but a restore must then bring back every
+//! version of the backup, and a salvage every acknowledged one.
 
 mod defaults;
 mod journal;

@@ -1,4 +1,4 @@
-//! The period of lasting network faults with which every run ends.
+//! The script `cuts`: a period of lasting network faults.
 //!
 //! A seed draws one cut that leaves all nodes near each other, and one event that coincides with it. Simulated time is
 //! costly, so most cuts last only until the requests have been judged.

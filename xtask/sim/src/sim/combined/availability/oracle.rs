@@ -1,8 +1,15 @@
-//! Decides which requests must succeed (docs/internals/simulation.md, "Availability").
+//! Decides which requests must succeed.
 //!
 //! Running nodes are *adjacent* if both ports work in both directions, and *near* if they are adjacent or share a
 //! neighbour. The oracle takes that from the simulator, never from a failure detector. It assumes sound disks and links
 //! of default quality.
+//!
+//! A request is judged if the nodes of its entry node's connected component are ready and near each other, no datagram
+//! can enter or leave the component, no link or process has changed for 12 s, and every partition has the owners that
+//! the request needs. Slot moves do not count as changes, nor does a graceful stop in a faultless cluster.
+//!
+//! A judged request for one key must succeed within 1 s, and any other within 5 s. A conflict with another write counts
+//! as a success. A seed fails if some kind of request was never judged.
 
 use super::counts::{Circumstances, JudgedCounts};
 use crate::sim::combined::{

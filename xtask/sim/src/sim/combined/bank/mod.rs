@@ -1,7 +1,11 @@
-//! A bank whose accounts are consistent keys, and whose transfers are transactions. Every run with registers has one.
+//! A bank whose accounts are consistent keys, and whose transfers are transactions. It is the data `transactions`.
 //!
 //! Its history must be strictly serializable, and every joint read, snapshot and backup must have the same total. Only an
 //! accepted loss, or a restore over existing accounts, may change the total. The accounts are then reset.
+//!
+//! A cancellation may name only conditions that were false, and a committed transaction must not run again under its
+//! idempotency key. The index and a feed show only committed values. An idle cluster keeps no intent, before-image or
+//! committed record. In the history of a failing seed, the last three digits of a value are the balance.
 
 mod adds;
 mod books;

@@ -1,6 +1,11 @@
 //! The episodes of a run: faults, and the operator's procedures for them.
 //!
 //! [`automation`], [`objects`], [`registers`] and [`replication`] need clusters of other shapes, so each fills a run of its own.
+//!
+//! A disaster with a long procedure is a *script*, which follows the seed's overlapping actions. After each episode the
+//! cluster must settle and pass a checkpoint, at which the driver runs every listing and reads every key. Most scripts
+//! run with registers. The others have buckets with `n_val` 1 and 2 instead, because restarted voters follow other
+//! rules without registers.
 
 mod automation;
 mod backups;

@@ -1,6 +1,9 @@
 //! The two examples whose vnodes own their state, under [faults](super::faults) and membership changes.
 //!
 //! `--vnodes` plays two rounds on nodes that have only these services. Some runs of the whole product add them to their episodes.
+//!
+//! A statistic must never count more samples than were sent, and between two deaths of a process its count is
+//! linearizable. A coverage query counts each sample once, and the store keeps every acknowledged write.
 
 #[path = "../../../../../../core/app/examples/stats/stats.rs"]
 mod stats;

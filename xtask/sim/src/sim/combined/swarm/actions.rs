@@ -1,6 +1,9 @@
 //! The table of actions: every fault, every command of an operator, every bucket property, and the scripts.
 //!
 //! A test compares it with the admin routes and the properties, so that a new one needs an action or a reason in `gaps`.
+//!
+//! To add a command, write a function that posts it and waits for its end. Give it a row here, with the data that it
+//! needs and its *cost*, such as a member or a store. The fault budget decides which costs may meet.
 
 use super::{
     commands::{backups, busy_rewinds, links, members, upkeep},

@@ -1,7 +1,8 @@
 //! The list of known failures: faults of the product that the swarm finds, and that are yet to be fixed.
 //!
-//! An entry matches a violation by its text and by its cause. The run then counts it and goes on, so that it hides no later
-//! violation. The fix of a fault removes its entry.
+//! An entry matches a violation by its text and by its cause. The run then counts it and goes on, so that it hides no
+//! later violation. If it is about one key, the ledger is suspended for that key until the next checkpoint. `--fail-on
+//! NAME` makes it fail the run. The fix of a fault removes its entry.
 
 use crate::sim::combined::{
     ledger::Key,

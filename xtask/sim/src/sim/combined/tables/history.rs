@@ -1,4 +1,8 @@
 //! What clients have seen of the table since its last check, and the rules that it must follow.
+//!
+//! The requests are strictly serializable. A backup, or a query of the local index, counts as a read of each item. Each
+//! stream record continues from its item's previous one, and the last ones equal the table. An acknowledged put or
+//! update appears once, and a refused one never, unless an accepted loss has replaced the stream.
 
 use super::loss::Harm;
 use crate::sim::combined::site::CheckResult;

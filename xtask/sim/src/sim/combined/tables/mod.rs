@@ -1,6 +1,9 @@
 //! A DynamoDB table whose items change, and which gets a new global index, throughout the faults of each episode.
 //!
 //! It is no [`Workload`](super::workloads::Workload), since transactions span its keys, and its stream must show every write.
+//!
+//! After each episode, the backfill must have ended, no outbox may be left, and each index must have exactly the items
+//! with its key. A query beside a write may lack no item that has stayed in its range.
 
 mod backup;
 mod history;

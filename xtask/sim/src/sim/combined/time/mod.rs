@@ -1,8 +1,8 @@
 //! The time check: wrong clocks neither stamp nor destroy data.
 //!
-//! One clock is wrong throughout the network cuts of every run. After the final audit, any subset of the clocks is wrong.
-//! That comes last because a fast majority rightly makes the values of other workloads read as expired. In both periods,
-//! the [`oracle`] judges requests by the simulator's true time.
+//! One clock is wrong throughout the script `cuts`. In `wrong-clocks`, after the final audit, any subset of the clocks
+//! is wrong. That comes last because a fast majority rightly makes the values of other workloads read as expired. In
+//! both periods, the [`oracle`] judges requests by the simulator's true time.
 
 mod counts;
 mod lifecycle;

@@ -3,6 +3,10 @@
 //! It excuses only what the rules in `core/membership/src/cluster_time` allow. Nodes may be ahead while most voters are.
 //! They may be behind by their downtime while most voters are. A node that restarts with a wrong clock may do either until
 //! it has polled. During cuts, failed requests are left to the availability oracle. Otherwise all must succeed.
+//!
+//! A write's timestamp must lie within its request. A value must be found until it expires, and not afterwards. Of two
+//! blind writes that are over 6 s apart, the later must win. Every node must know the right time within 12 s after the
+//! clocks are corrected.
 
 use super::counts::{TimeCheck, TimeCounts};
 use crate::sim::combined::{

@@ -1,8 +1,8 @@
 //! The oracle of latency: from the very instant of one fault or operation, requests succeed, and succeed quickly.
 //!
-//! Every run of the whole product plays one or two [`Story`]s in a settled cluster. Each of their [`Event`]s is surrounded by
-//! open-loop [`traffic`] through the nodes that it leaves healthy. An event impairs at most one node or link, so every quorum of a
-//! majority stays healthy, and the [`promise`] applies to every request (docs/internals/simulation.md, "Latency").
+//! Every run of the whole product plays one or two [`Story`]s in a settled cluster. Each of their [`Event`]s is
+//! surrounded by open-loop [`traffic`] through the nodes that it leaves healthy. An event impairs at most one node or
+//! link, so every quorum of a majority stays healthy, and the [`promise`] applies to every request.
 
 mod counts;
 mod promise;

@@ -1,4 +1,7 @@
 //! What a request may expect during an event that leaves its quorum healthy.
+//!
+//! Ordinary requests must succeed within 300 ms, and those that need consensus within 1 s. Only a write that can't be
+//! repeated may be late or have an unknown outcome, and only if it was in flight at the fault or began right after it.
 
 use crate::sim::combined::workloads::Failure;
 use std::{ops::Range, time::Duration};

@@ -1,4 +1,6 @@
 //! A second cluster starts from snapshots of the first, behind a firewall that leaves it only the linked cluster.
+//!
+//! Deletes in the copy must reach neither of the other two, whose link must keep working.
 
 use super::ledger::KeyLedger;
 use crate::sim::combined::{

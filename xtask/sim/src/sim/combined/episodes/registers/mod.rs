@@ -1,7 +1,7 @@
 //! The episode of `--strong`: clients race on a few registers during two rounds of [faults](super::faults).
 //!
-//! The cluster settles after each round, so the second round may destroy other stores than the first. At the end the
-//! ledger checks each register's history.
+//! The cluster settles after each round, so the second round may destroy other stores than the first. Every register
+//! must then answer a read and a write at the first attempt. At the end the ledger checks each register's history.
 
 pub(super) mod cell;
 mod load;

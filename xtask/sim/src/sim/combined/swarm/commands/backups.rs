@@ -1,4 +1,7 @@
 //! Backups, restores and rewinds while clients write, through the code of `rondel backup`.
+//!
+//! A backup must have every write that was acknowledged before it began, and a plan each key that differs between its
+//! two backups.
 
 use super::overwrite::{KeyOutcome, Overwrite};
 use crate::sim::combined::{

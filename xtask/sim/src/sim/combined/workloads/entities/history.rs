@@ -1,4 +1,9 @@
 //! What clients have seen of the journals, and the rules that it must follow.
+//!
+//! Each key's history is linearizable, and a repeated call takes effect at most once. Each send takes effect once and
+//! in order, even if its sender or receiver is deleted. Each timer fires once, unless it is replaced or its entity is
+//! deleted. Between two deletions the token never goes back, and no instance commits after its successor. An entity
+//! that has lost most of its replicas may go back, but holds no value of a failed call.
 
 use super::journal::{Event, Line};
 use crate::sim::combined::site::CheckResult;
