@@ -46,6 +46,21 @@ impl Bucket {
 
     /// Writes many values in batches, and returns what [`Bucket::put`] would for each, in order. It is not atomic: some
     /// writes may fail while others succeed. Writes to the same key run one after the other, in the order given.
+    ///
+    /// ```no_run
+    /// use rondel_client::{Bucket, Context, Error};
+    ///
+    /// async fn load(users: &Bucket) -> Result<(), Error> {
+    ///     let rows = [("ann", "Ann"), ("bob", "Bob")];
+    ///     for written in users.put_many(rows.map(|(key, name)| (key, name, Context::default()))).await {
+    ///         written?;
+    ///     }
+    ///     for found in users.get_many(["ann", "bob", "eve"]).await {
+    ///         println!("{:?}", found?.map(|user| user.values));
+    ///     }
+    ///     Ok(())
+    /// }
+    /// ```
     pub async fn put_many(
         &self,
         items: impl IntoIterator<Item = (impl AsRef<[u8]>, impl Into<Value>, Context)>,

@@ -67,6 +67,30 @@ impl Bucket {
     /// In a consistent bucket this is a compare-and-set: it succeeds only if the key still has the context's version or,
     /// with the default context, has no value. Otherwise it fails with a [conflict](Error::is_conflict).
     ///
+    /// ```no_run
+    /// use rondel_client::{Client, Context, Error, Value};
+    ///
+    /// async fn register(client: &Client) -> Result<(), Error> {
+    ///     // The default context creates a key. Of several clients, at most one succeeds.
+    ///     match client.typed_bucket("strong", "names").put("ada", "user 17", &Context::default()).await {
+    ///         Ok(context) => println!("registered, with the fencing token {:?}", context.token()),
+    ///         Err(error) if error.is_conflict() => println!("the name is taken"),
+    ///         Err(error) if error.is_unknown() => println!("the write may take effect: read the key"),
+    ///         Err(error) => return Err(error),
+    ///     }
+    ///
+    ///     // Reads, applies the closure, writes, and starts over if another client was faster.
+    ///     client.typed_bucket("strong", "counts").fetch_update("users", |found| {
+    ///         let count: u64 = match found {
+    ///             Some(found) => found.value().text()?.parse().ok()?,
+    ///             None => 0,
+    ///         };
+    ///         Some(Value::from((count + 1).to_string()))
+    ///     }).await?;
+    ///     Ok(())
+    /// }
+    /// ```
+    ///
     /// # Errors
     /// [`Error`]. A write that missed its quorum may still have reached some replicas.
     pub async fn put(

@@ -70,6 +70,15 @@ impl Client {
 
     /// Like [`Client::with_options`], with credentials for a cluster that has security enabled.
     ///
+    /// ```no_run
+    /// # fn run() -> Result<(), Box<dyn std::error::Error>> {
+    /// use rondel_client::{Client, Login, Options};
+    ///
+    /// let ann = Login::by_password("ann", "rosebud", &std::fs::read("ca.pem")?)?;
+    /// let client = Client::with_login(["db1:8087", "db2:8087"], Options::default(), Some(&ann));
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Panics
     /// If `addresses` is empty.
     pub fn with_login(
@@ -99,6 +108,19 @@ impl Client {
     /// With [`Routing::Owners`] the client fetches the ring and connects to the owners in the background. Requests go to
     /// the seeds until then, and whenever the servers are too old, the user lacks `riak_kv.get_preflist` on `any`, or no
     /// owner is reachable. [`Client::routing_status`] shows where they go.
+    ///
+    /// ```no_run
+    /// use rondel_client::{Client, Error, Routing};
+    ///
+    /// async fn connect() -> Result<Client, Error> {
+    ///     // These addresses are the seeds. A load balancer's will do.
+    ///     let client = Client::new(["db1:8087", "db2:8087"]).with_routing(Routing::Owners);
+    ///     // Optional: without it, the first requests go to the seeds.
+    ///     let status = client.connect_to_owners().await?;
+    ///     println!("connected to {} of {} members", status.connected, status.members);
+    ///     Ok(client)
+    /// }
+    /// ```
     #[must_use]
     pub fn with_routing(mut self, routing: Routing) -> Self {
         self.router = Router::new(routing, &self.servers);

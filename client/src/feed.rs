@@ -28,6 +28,21 @@ const ERROR_CHARS_MAX: usize = 4_096;
 /// A handle to a change feed, which keeps one consumer's cursor and unsent acknowledgements.
 ///
 /// A change is delivered until it is acknowledged. Use one consumer per feed or [shard](Self::shard) at a time.
+///
+/// ```no_run
+/// use rondel_client::{Client, Error, FeedOptions};
+///
+/// async fn follow(client: &Client) -> Result<(), Error> {
+///     let mut feed = client.feed("mail");
+///     feed.create(&client.bucket("orders"), FeedOptions::default()).await?;
+///     loop {
+///         for change in feed.next().await? {
+///             println!("{:?} is now {:?}", change.key(), change.object());
+///             feed.ack(&change);
+///         }
+///     }
+/// }
+/// ```
 #[derive(Debug)]
 pub struct Feed {
     client: Client,

@@ -29,6 +29,19 @@ pub struct Page<T> {
 
 impl Bucket {
     /// Returns the range of all keys, to be narrowed and read.
+    ///
+    /// ```no_run
+    /// # async fn run(posts: rondel_client::Bucket) -> Result<(), rondel_client::Error> {
+    /// let timeline = posts.range().prefix("ann/").reverse();
+    /// let latest = timeline.objects(20).await?;
+    /// for (found, post) in &latest.items {
+    ///     println!("{:?}: {:?}", found.key, post.value().text());
+    /// }
+    /// if let Some(cursor) = latest.cursor {
+    ///     let older = timeline.after(cursor).objects(20).await?;
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn range(&self) -> Range {
         let mut request = RondelRangeReq::default();
         request.bucket = self.name.clone();

@@ -122,7 +122,8 @@ impl SearchIndex {
     }
 
     /// Makes this the bucket's index, in place of any other. The servers index the bucket's existing objects in the
-    /// background, and searches fail until they have finished.
+    /// background, and searches fail until they have finished. Repeat a search whose error is not
+    /// [final](crate::ConnectionError::is_final).
     ///
     /// # Errors
     /// [`Error`], also if the index does not exist, or the bucket is consistent.

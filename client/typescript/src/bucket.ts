@@ -65,7 +65,10 @@ export interface BucketOptions<T> {
   resolver?: Resolver<T>;
   /** Converts each value on its way to and from the bucket. */
   codec?: Codec<T>;
-  /** Reads every value as a `Uint8Array`, whatever its content type. */
+  /**
+   * Reads every value as a `Uint8Array`, whatever its content type. Text needs this unless it is in UTF-8, UTF-16,
+   * ASCII, ISO 8859, KOI8, Mac Roman or a single-byte Windows code page.
+   */
   raw?: boolean;
   quorums?: Quorums;
 }
@@ -231,6 +234,7 @@ export class Bucket<T = unknown> {
 
   /**
    * Atomically writes `value` if the key still has the version `expected`, or has no value if that is null.
+   * Until the client has found a value in the bucket, this needs the permission `riak_core.get_bucket`.
    *
    * @throws ConflictError if it does not, and a RondelError with the code `not_consistent` in an ordinary bucket.
    */

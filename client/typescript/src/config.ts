@@ -29,11 +29,11 @@ export interface ConnectOptions {
   ca?: ByteString;
   /** A client certificate with its key, as PEM text. Default: the content of the file `RONDEL_CERTIFICATE`. */
   certificate?: ByteString;
-  /** The deadline of a call, with its retries. Default: 30,000. */
+  /** The deadline of a call, with DNS, connecting and all retries. Default: 30,000. */
   timeoutMs?: number;
   /** How often a request is tried. Default: 10, or twice the number of nodes if that is more. */
   attempts?: number;
-  /** The most connections to each node, apart from those of feed readers and locks. Default: 32. */
+  /** The most connections to each node, apart from those of commits, feed readers and locks. Default: 32. */
   maxConnections?: number;
   /** Also uses the cluster's other members. Default: true, unless there is a `proxy`, a `fetch`, or a URL with a path. */
   discover?: boolean;

@@ -12,7 +12,18 @@ export interface ErrorDetails {
 /** A failed request. Decide by `code` and the two flags, since the message may change. */
 export class RondelError extends Error {
   override name = "RondelError";
-  /** One of the server's error codes, or one of the client's own. */
+  /**
+   * One of the server's error codes, or one of the client's own:
+   *
+   * - `unreachable`, `tls`: no connection was made.
+   * - `connection_lost`, `invalid_response`, `http_error`: the response broke off, or is not Rondel's.
+   * - `aborted`: the call's signal was aborted.
+   * - `configuration`: a URL, profile or credential is invalid.
+   * - `undecodable`: a value does not match its content type or codec.
+   * - `not_consistent`: the call needs a consistent bucket type.
+   * - `lock_held`: another holder kept the lock for all of `waitMs`.
+   * - `lock_lost`: the lock's lease has ended.
+   */
   readonly code: string;
   /** Whether the same request may succeed later. */
   readonly retryable: boolean;

@@ -1,5 +1,5 @@
 /**
- * Retries and failover, by the rules of docs/using/errors.md.
+ * Retries and failover, by the rules of docs/reference/limits.md.
  *
  * Invariant: once an attempt of a write has had an unknown outcome, the write ends in success or in
  * `OutcomeUnknownError`, never in a definite failure.

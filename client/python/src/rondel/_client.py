@@ -56,7 +56,7 @@ class ClientOperations:
     def map_reduce(
         self, inputs: Any, phases: Sequence[Mapping[str, Any]], *, timeout: float = 60
     ) -> Steps[list[Any]]:
-        """Runs a job in the JSON of docs/using/mapreduce.md, and returns its whole result, or raises."""
+        """Runs a job in the JSON of docs/using/hooks.md, and returns its whole result, or raises."""
         if not 0 < timeout < math.inf:
             raise ValueError("timeout must be a positive number of seconds")
 

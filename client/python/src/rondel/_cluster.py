@@ -1,4 +1,4 @@
-"""Failover, deadlines and retries, by the rules of docs/using/errors.md.
+"""Failover, deadlines and retries, by the rules of docs/reference/limits.md.
 
 A request is repeated only if that can't apply it twice. Once an attempt's outcome is unknown, so is that
 of the call, unless a later attempt succeeds. The attempts of a put, delete or touch are numbered, so that a

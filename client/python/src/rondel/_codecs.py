@@ -15,7 +15,11 @@ else:
 
 @runtime_checkable
 class Codec(Protocol[V]):
-    """The conversion of a typed bucket."""
+    """The conversion of a typed bucket.
+
+    Each write decodes its value once, and warns if that fails or the result differs. To refuse such writes,
+    call `warnings.filterwarnings("error", "a value will not read back")`.
+    """
 
     def encode(self, value: V, /) -> Any:
         """Returns a JSON value or bytes."""

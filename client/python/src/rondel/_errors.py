@@ -1,4 +1,7 @@
-"""The client's exceptions. Codes and flags are those of docs/using/errors.md."""
+"""The client's exceptions. Codes and flags are those of docs/reference/limits.md.
+
+The client adds the codes `connection` and `tls`. Invalid arguments raise `TypeError` or `ValueError`.
+"""
 
 import contextlib
 import re

@@ -111,6 +111,8 @@ class BucketOperations(Generic[V]):
 
         In a consistent bucket this is atomic, and calls `change` again after each conflict. Elsewhere,
         concurrent updates become siblings.
+
+        Bytes that `change` returns keep the key's content type if they are valid in it.
         """
         ttl_s = ttl_seconds(attributes.get("ttl"))
         deadline = self._cluster.deadline()
@@ -163,7 +165,8 @@ class BucketOperations(Generic[V]):
         """Stores a value if the key still has the version of `context`, or for `None` if it is absent.
 
         Returns the new fencing token. Raises `ConflictError` otherwise, and `NotConsistentError` in a bucket
-        where the comparison would not be atomic.
+        where the comparison would not be atomic. Until the client has found a value in the bucket, that
+        check needs the permission `riak_core.get_bucket`.
         """
         fields = encode(value, attributes, None, self.codec)
         ttl_s = ttl_seconds(attributes.get("ttl"))
@@ -300,7 +303,10 @@ class BucketOperations(Generic[V]):
     def query(
         self, index: Key, term: Term, end: Term | None = None, *, page_size: int = PAGE_SIZE
     ) -> Pager[ReturnedKey]:
-        """Iterates over the keys that have a term, or with `end` a term in that inclusive range."""
+        """Iterates over the keys that have a term, or with `end` a term in that inclusive range.
+
+        A query can't name the empty term. Start a range at `"\\0"` instead.
+        """
         query = (index, term) if end is None else (index, term, end)
         return self._pager(query, {"max_results": page_size}, lambda page: list(map(unpack, page["keys"])))
 

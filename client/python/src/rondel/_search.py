@@ -34,7 +34,10 @@ class QueryOptions(TypedDict, total=False):
 
 @dataclass(frozen=True)
 class Hit:
-    """A matching document. Each sibling of an object is one."""
+    """A matching document. Each sibling of an object is one.
+
+    In `fields`, a list of one element is just that element. For the stored object, get its `key`.
+    """
 
     bucket_type: Key
     bucket: Key

@@ -42,7 +42,7 @@ class ConnectOptions(TypedDict, total=False):
     discover: bool
     #: Whether concurrent gets, and puts, may share a request. Default: true.
     merge: bool
-    #: The most connections to each node, apart from those of feed readers and locks.
+    #: The most connections to each node, apart from those of commits, feed readers and locks. Default: 32.
     max_connections: int
     #: An HTTP proxy, as `http://[USER:PASSWORD@]HOST:PORT`. Proxy variables are ignored.
     proxy: str | None

@@ -22,7 +22,11 @@ def newest_wins(values: list[Any]) -> Any:
 def resolve_entry(
     key: Key, result: Fields, resolver: Resolver | None, codec: Codec[Any] | None = None
 ) -> Entry | None:
-    """Returns the entry of a read, with its siblings merged."""
+    """Returns the entry of a read, with its siblings merged.
+
+    Siblings with the same bytes and content type count as one. The entry has the index terms, links and
+    metadata of all siblings, and their latest expiry. With `newest_wins`, it has those of the newest alone.
+    """
     if result["status"] == 404:
         return None
 

@@ -40,8 +40,16 @@ def connect(urls: str | Sequence[str] | None = None, **options: Unpack[ConnectOp
     Without `urls` or `profile` it uses the first of `RONDEL_URL`, `RONDEL_PROFILE`, the cluster in
     `./rondel-dev`, the default profile and `127.0.0.1:8098`.
 
-    `user`, `password`, `ca` and `certificate` default to the variables of the `rondel` command. `timeout`
-    is the deadline of each call in seconds, including retries.
+    `user`, `password`, `ca` and `certificate` default to the variables of the `rondel` command, and need
+    `https` URLs. `ca` is the path of the output of `rondel security ca`, and `certificate` that of a client
+    certificate with its key.
+
+    `timeout` is the deadline of each call in seconds, 30 by default. It covers DNS, connecting and all
+    retries, and starts again for each page of an iterator and each 256 keys of a batch.
+
+    The client also uses the cluster's other members, unless `discover` is false, there is a `proxy`, or a
+    URL has a path, as that of a reverse proxy does. `merge` lets concurrent gets, and puts, share a request.
+    `max_connections`, 32 by default, limits the connections to each node.
     """
     cluster = Cluster(resolve(urls, options))
     return Client(Driver(cluster.nodes), ClientOperations(cluster))
@@ -321,7 +329,11 @@ class FeedReader(Handle[ReaderOperations]):
 
 
 class Lock(LockState):
-    """A lease that a thread renews. It is not reentrant, and each contender needs its own `Lock`."""
+    """A lease that a thread renews. It is not reentrant, and each contender needs its own `Lock`.
+
+    The lease is lost if another client replaces the lock, or three quarters of the TTL pass without a
+    renewal. Waiters poll, so they get the lock in no particular order.
+    """
 
     def __init__(self, driver: Driver, lease: Lease) -> None:
         self._driver = driver
