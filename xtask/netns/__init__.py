@@ -1,1 +1,5 @@
-"""Tests and measurements of real nodes in network namespaces (docs/internals/testing.md)."""
+"""Tests and measurements of real nodes in network namespaces.
+
+They need Linux, root or user namespaces, iproute2, nftables, HAProxy and a C compiler. A failed test keeps
+its logs, its data and the last report of `doctor` in `target/netns`.
+"""

@@ -1,4 +1,11 @@
-"""One table of the availability benchmark: one cluster and one route, through several events."""
+"""One table of the availability benchmark: one cluster and one route, through several events.
+
+The load runs from 2 s before an event until 6 s after it, and the cluster recovers between events. It has
+300 requests a second, split evenly among ordinary keys, consistent keys and counters, with values of 1 KiB.
+All failures count, also those of requests that were inside a killed or frozen node. An answer is wrong if
+it misses an acknowledged write, even where a sloppy quorum permits that. With etcd, faults strike the
+leader.
+"""
 
 import gc
 import time

@@ -1,4 +1,10 @@
-"""One row of the figures: a new cluster of one store, under one fault."""
+"""One row of the figures: a new cluster of one store, under one fault.
+
+Requests of 100 bytes go to all nodes, including the slow one. A request fails after 5 s, and percentiles
+include failed requests. etcd runs with pre-vote. The cut and the delay affect its leader, which is its
+worst case, unless `--spare-leader` is given. If a row without a fault is slow, the machine is saturated:
+lower `--rate`.
+"""
 
 import gc
 from collections.abc import Callable

@@ -1,4 +1,6 @@
 //! Builds and runs `xtask/netns/histories`, which checks what applications see while real nodes suffer faults.
+//!
+//! `xtask_history::calls` has the rules, and the Python package describes the clients and faults.
 
 use crate::test_build::{self, Artifacts};
 use clap::Args;

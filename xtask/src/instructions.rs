@@ -1,6 +1,9 @@
 //! Counts the instructions and the simulated cache misses of gets and puts, with callgrind.
 //!
 //! The counts do not depend on the machine's load, so they show a gain of one percent, which timing can't.
+//!
+//! Three simulated nodes serve overwrites and gets of 1 KiB, on 64 connections and on one. The profile `counted`
+//! optimises only the request path, and builds incrementally.
 
 use anyhow::{Context, ensure};
 use serde_json::Value;

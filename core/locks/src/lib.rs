@@ -4,6 +4,11 @@
 //! `check`, or without debug assertions, the locks are those of `parking_lot` itself, and the check costs nothing.
 //!
 //! Rondel's crates share these items. No release promises them.
+//!
+//! A panic with `I10:` names a task that calls `Disk` or `File`, or takes a lock that some thread has held during such
+//! a call. Move the call into `Env::block`, or release the lock first. The check does not see the locks of `std` or of
+//! other projects' crates, and code that uses `std::fs` in a running node must call `disk_waits::note_io` first.
+//! `cli/tests/acceptance/hung_disk.rs` hangs the files of a real node: add each new file to its list.
 
 #![doc(hidden)]
 

@@ -1,4 +1,7 @@
 //! Range scans that skip values. A value pointer has its row's `n_val` and digest, which is all that many scans need.
+//!
+//! Handoff and anti-entropy therefore read only the values that differ. Reads and the scrubber find corruption in the
+//! others.
 
 use crate::{RowKey, Slice};
 use bytes::Bytes;

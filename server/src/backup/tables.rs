@@ -2,6 +2,9 @@
 //!
 //! A table's [`TableRecord`] follows its items, and is left out if the table is deleted during the scan. Items without a
 //! record are therefore incomplete, and must not be restored. A restore is ordinary writes, which rebuild the indexes.
+//!
+//! A recreated table gets a new stream and its quota, but not its grants. Its ARN stays the same in a new cluster,
+//! unless tables were enabled there before the restore.
 
 use super::{
     Backups, Holds, RestoreError, RewindVerdict, Row, SERVICE_MARKER, changes::ChangeScope,

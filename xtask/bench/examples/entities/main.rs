@@ -1,4 +1,8 @@
 //! The soak test and benchmark of entities, on three processes of this program.
+//!
+//! `cargo run -p xtask-bench --example entities soak` arms 100,000 entities, whose timers each send a number to a
+//! collector. Meanwhile the nodes suffer nine kills and a rolling upgrade to a second state type. Each entity must be
+//! armed, fired and collected exactly once.
 
 #![expect(clippy::print_stdout, clippy::disallowed_methods, reason = "a command-line tool on real time")]
 

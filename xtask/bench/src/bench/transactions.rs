@@ -1,5 +1,8 @@
 //! `cargo xtask bench transactions`: the cost of a two-key transfer, its fairness under contention, and the time for which
 //! a dead coordinator blocks its keys, beside etcd's `Txn`.
+//!
+//! A key counts as locked if it stays unwritable 0.5 s longer than all keys outside transactions. If none was, the kill
+//! is repeated in a new cluster. etcd must be on the `PATH`.
 
 use super::{
     clock,

@@ -5,6 +5,9 @@
 //! leave, the link is cut, and a third of the keys are deleted. Then each cluster's clients take over the other's keys.
 //! In the end both clusters must hold every key as acknowledged, also after tombstone garbage collection. So must a
 //! third cluster that is restored from a backup of one of them.
+//!
+//! The test also fails if the p95 of replication latency exceeds one second, or idle traffic 1 KiB/s per node. It takes
+//! up to 45 minutes.
 
 use super::{
     Script,

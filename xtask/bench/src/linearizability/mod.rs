@@ -3,6 +3,9 @@
 //!
 //! Clients record every request on a few shared keys, and each key's history must be linearizable. Afterwards many
 //! clients increment one key by compare-and-set. With `--transactions`, the clients run a [`bank`] instead.
+//!
+//! A search that times out is a failure. A failed run keeps its logs, data and rejected history in
+//! `target/linearizability`.
 
 #![expect(clippy::disallowed_methods, reason = "real processes take real time")]
 

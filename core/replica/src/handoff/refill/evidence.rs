@@ -3,7 +3,8 @@
 //! Losses are compared by key range, so owners that have lost different rows of one range complete each other.
 //!
 //! Without this rule, three owners that lose the same file would each read the other two, and its keys would be "not
-//! found".
+//! found". A node can't tell which `n_val` its lost rows had. So while an `n_val` of 1 is in use, no other owner can
+//! complete a first slot.
 
 use super::Piece;
 use crate::{

@@ -8,7 +8,9 @@
 //!
 //! The switch is one entry that raises every partition version. If each node switched by itself, one that is behind
 //! could ask for a digest in the old schema, find its old row equal, and answer without a new field. The switch needs
-//! all members up, since no hint could be delivered to one that returns with the old program.
+//! all members up, since no hint could be delivered to one that returns with the old program. Each version has its own
+//! number on the wire. A node that started before it knew of a switch numbers them differently, and so goes out of
+//! service until it is restarted.
 
 use super::{
     layouts::{Convert, Downgrade},

@@ -2,6 +2,9 @@
 //!
 //! The history must be strictly serializable, every audit and every restored backup must find the same total, and the
 //! nodes must remove all intents by themselves.
+//!
+//! Half of the transfers have an idempotency key, and are resent after an error. A backup starts every 30 s, and must
+//! have values that the accounts held while it ran.
 
 mod backups;
 mod client;

@@ -1,6 +1,11 @@
 //! Counts what gets, puts and an idle minute cost four nodes, and checks the counts against `xtask/budget.toml`.
 //!
 //! Nothing here may depend on the machine or on real time. See "Request costs" in docs/internals/testing.md.
+//!
+//! A client sends one request at a time, with values of 1 KiB, to an owner of the key, except in the forwarded puts.
+//! Each count is the total of all nodes, including their background work. Allocations are those of the test's thread,
+//! and so include the simulator and the client. Timers and clock reads are calls of `Env`, without those of QUIC. Sent
+//! bytes are UDP payloads, written bytes include the log's padding, and stored bytes count all three replicas.
 
 mod fixture;
 mod http;
