@@ -27,6 +27,7 @@ def run_examples(page: str, cluster: DevCluster) -> tuple[list[str], list[str]]:
     [
         "docs/using/clients.md",
         "docs/using/python.md",
+        "docs/using/ranges.md",
         "docs/using/recipes.md",
         "docs/using/transactions.md",
         "README.md",
