@@ -1,4 +1,4 @@
-//! Diagnostic rules for what accumulates over time: fixed capacities, tombstones, and the history of values.
+//! Diagnostic rules for fixed capacities, tombstones, and the history of values. These accumulate over time.
 
 use super::{
     Finding,
@@ -29,7 +29,8 @@ fn capacity(name: &str, used: f64) -> Finding {
         ),
         "definition" => (
             "the largest user, bucket or search schema",
-            "shorten the largest properties or search schema, or move a user's grants to groups",
+            "shorten the largest properties or search schema, move a user's grants to groups, or revoke all of a user's \
+             certificates with `--all`",
         ),
         "feeds" => ("the number of feeds", "delete feeds: `rondel feed list` shows them"),
         "search_definitions" => {
@@ -59,7 +60,7 @@ fn blocked_collection(vitals: &[&Vitals]) -> Option<Finding> {
             format!("garbage collection waits for {}", names.join(", ")),
             "Tombstones and expired values keep their space, and counters are not folded.",
             "start the node, or remove it permanently; `rondel cluster members` lists the removed ones, and `rondel repair status` \
-             what waits",
+             what waits. To give up the data of a node that was removed by force: `rondel cluster forget NODE`",
         )
     })
 }

@@ -40,7 +40,8 @@ pub(super) fn skew(name: &str, vitals: &Vitals, speaking: &[&NodeStatus]) -> Opt
         format!("{offset} the others"),
         "It uses the time of the majority for data, and other nodes coordinate its writes. It checks certificates and \
          S3 signatures by its own clock, so it may refuse clients.",
-        "synchronize the clock with NTP (`timedatectl` shows the status); the node detects the correction automatically",
+        "synchronize the clock with NTP (`timedatectl` shows the status); the node detects the correction automatically. \
+         Do so before you restart it",
     ))
 }
 

@@ -63,7 +63,7 @@ pub(super) fn findings(status: &Status, speaking: &[&NodeStatus]) -> Vec<Finding
             (Warning, "items-set-aside"),
             format!("quarantined items: {items}"),
             "Their owners lack them: they were deleted or never replicated, their loss was accepted, or their counters were folded.",
-            "`rondel repair set-aside` shows where they are; add `--restore` or `--discard`",
+            "`rondel repair quarantine` shows where they are; add `--restore` if they are valid writes, or `--discard`",
         ));
     }
     found.extend(few_partitions(cluster.partitions, cluster.present));

@@ -1,4 +1,4 @@
-//! Diagnostic rules for data that is not where the cluster expects it: on a removed node, or in a copy of the cluster.
+//! Diagnostic rules for data on a removed node, or in a copy of the cluster.
 
 use super::{
     Finding,

@@ -60,7 +60,7 @@ fn shedding(node: &NodeStatus) -> Option<Finding> {
             HumanCount(refused)
         ),
         "Its requests have piled up. Refusing the excess keeps the others fast.",
-        "send fewer requests at once, or add nodes; `rondel log slow` shows what the requests wait for",
+        "send fewer requests at once, raise the CPU limit of its container, or add nodes; `rondel log slow` shows what the requests wait for",
     );
     Some(finding.about(&node.name))
 }

@@ -1,4 +1,4 @@
-//! Diagnostic rules for a member, based on what any node knows about it.
+//! Diagnostic rules for members that are down, slow or behind. They go by what any node knows.
 
 use super::{
     Finding,

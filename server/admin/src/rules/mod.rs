@@ -1,6 +1,9 @@
 //! The doctor's rules: each detects a problem in a cluster's status, and gives its consequence and remedy.
 //!
-//! `rondel doctor`, `rondel status` and the admin page all show these findings. `docs/operating/operations.md` lists every rule.
+//! `rondel doctor`, `rondel status` and the admin page all show these findings.
+//!
+//! An operator must be able to act on a finding without the manual. `docs/reference/findings.md` is generated from each module's
+//! first sentence and from its pairs of a severity and a name.
 
 mod ageing;
 mod audit;
@@ -32,7 +35,7 @@ mod workers;
 
 pub(crate) use registers::consensus_blocked;
 
-use crate::api::status::{Health, NodeStatus, Status};
+use crate::api::status::{NodeStatus, Status};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -102,31 +105,6 @@ impl Finding {
 
     fn about(self, node: &str) -> Self {
         Self { node: Some(node.to_owned()), ..self }
-    }
-
-    /// Returns the finding for a node that has no status yet, because it is starting or waits to join.
-    pub fn still_starting(host: &str, health: &Health) -> Self {
-        let remedy = if health.forming {
-            "start the nodes that `cluster.peers` or the join token names. If one refuses this node, run `rondel doctor` and any \
-             other command there. If a running member does not answer, allow UDP in both directions on the ports of \
-             `listen.cluster` and `listen.bulk`, with an MTU of at least 1,280: a firewall that admits only TCP blocks them"
-        } else {
-            "wait, or see its log"
-        };
-        let why = sentence(health.reason.as_deref().unwrap_or("it is starting"));
-        Self::new(
-            (Severity::Critical, "does-not-serve"),
-            format!("the node at {host} is not ready"),
-            why,
-            remedy,
-        )
-    }
-
-    /// Returns the finding for a cluster in which no admin listener answers.
-    pub fn nobody_answers(why: String) -> Self {
-        let remedy = "start the nodes, or name their admin listeners with --admin; if all have lost their data: \
-            `rondel backup restore` restores a backup into a new cluster";
-        Self::new((Severity::Critical, "no-node-answers"), "no node answers", why, remedy)
     }
 }
 
@@ -438,24 +416,6 @@ mod tests {
             "{}",
             remedy(&status)
         );
-    }
-
-    /// Relies on each rule's name following its severity in the source files.
-    #[test]
-    fn the_manual_lists_every_rule() {
-        let manual = include_str!("../../../../docs/operating/operations.md");
-        let folder = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/rules")).unwrap();
-        let files = folder.map(|entry| std::fs::read_to_string(entry.unwrap().path()).unwrap());
-        let sources: Vec<_> =
-            files.map(|text| text.split("#[cfg(test)]").next().unwrap().to_owned()).collect();
-        let severities = ["Critical, \"", "Warning, \"", "Note, \""];
-        let named =
-            sources.iter().flat_map(|source| severities.map(|severity| source.split(severity).skip(1)));
-        let mut names: Vec<&str> = named.flatten().filter_map(|rest| rest.split('"').next()).collect();
-        names.extend([MAJORITY_DOWN, STATE_FORKED, VOTES_UNCONFIRMED]);
-        assert!(names.len() > 30, "{names:?}");
-        let missing: Vec<_> = names.iter().filter(|name| !manual.contains(&format!("`{name}`"))).collect();
-        assert!(missing.is_empty(), "docs/operating/operations.md does not list {missing:?}");
     }
 
     #[test]

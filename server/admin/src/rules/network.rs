@@ -182,7 +182,7 @@ fn link_cut(pair: &MemberPair<'_>) -> Option<Finding> {
             format!("{} are up, but can't reach each other", pair.names),
             "No member relays between them, so requests may fail. A relay must reach both, run this release, and get \
              replies on any UDP port.",
-            pair.advice(PathState::Unreachable),
+            format!("{}; if you can't, stop one of the two", pair.advice(PathState::Unreachable)),
         )
     })
 }
@@ -195,8 +195,8 @@ fn link_relayed(pair: &MemberPair<'_>) -> Option<Finding> {
         Finding::new(
             (Warning, "link-relayed"),
             format!("{} {verb} only through {}", pair.names, Vec::from_iter(relays).join(" and ")),
-            "Requests succeed, but a relay adds latency and has limited bandwidth. The nodes connect directly again \
-             about 30 s after a repair.",
+            "Requests succeed, but a relay adds latency and has limited bandwidth, and a restart of it cuts the link. \
+             The nodes connect directly again about 30 s after a repair.",
             pair.advice(PathState::Relayed),
         )
     })

@@ -1,4 +1,4 @@
-//! Diagnostic rules for a node, based on its own report.
+//! Diagnostic rules for a node's readiness, disk, requests and resources. They go by its own report.
 
 use super::{
     Finding, LINK_LAG_MAX_S_DEFAULT,
@@ -6,7 +6,7 @@ use super::{
     VOTES_UNCONFIRMED, sentence,
 };
 use crate::{
-    api::status::{DOWN, HintsFor, MemberStatus, NodeStatus, StoreStatus},
+    api::status::{DOWN, Health, HintsFor, MemberStatus, NodeStatus, StoreStatus},
     api::vitals::Vitals,
 };
 use indicatif::{HumanBytes, HumanCount, HumanDuration};
@@ -26,6 +26,28 @@ const MEMORY_PERCENT: u64 = 90;
 /// Failed requests are a finding only if both their number and their share are significant.
 const FAILED_MIN: u64 = 10;
 const FAILED_PERCENT: u64 = 1;
+
+impl Finding {
+    /// Returns the finding for a node that has no status yet, because it is starting or waits to join.
+    pub fn still_starting(host: &str, health: &Health) -> Self {
+        let remedy = if health.forming {
+            "start the nodes that `cluster.peers` or the join token names. If one refuses this node, run `rondel doctor` and any \
+             other command there. If a running member does not answer, allow UDP in both directions on the ports of \
+             `listen.cluster` and `listen.bulk`, with an MTU of at least 1,280: a firewall that admits only TCP blocks them"
+        } else {
+            "wait, or see its log"
+        };
+        let why = sentence(health.reason.as_deref().unwrap_or("it is starting"));
+        Self::new((Critical, "does-not-serve"), format!("the node at {host} is not ready"), why, remedy)
+    }
+
+    /// Returns the finding for a cluster in which no admin listener answers.
+    pub fn nobody_answers(why: String) -> Self {
+        let remedy = "start the nodes, or name their admin listeners with --admin; if all have lost their data: \
+            `rondel backup restore` restores a backup into a new cluster";
+        Self::new((Critical, "no-node-answers"), "no node answers", why, remedy)
+    }
+}
 
 /// `speaking` holds the reports of all nodes that have answered.
 pub(super) fn findings(
@@ -89,7 +111,7 @@ fn disk_full(node: &NodeStatus) -> Finding {
         "The node refuses writes, but still serves reads.",
         format!(
             "free some space{amount}: writes resume within seconds. You can delete objects while half of \
-             `store.disk_reserve_bytes` is free"
+             `store.disk_reserve_bytes` is free, or move data to other nodes with `rondel cluster capacity`"
         ),
     )
 }
@@ -121,9 +143,9 @@ fn of_store(name: &str, store: &StoreStatus) -> Vec<Finding> {
             "Until the loss is accepted, requests for missing keys in the affected ranges fail, and so do listings.",
             format!(
                 "start members that are down, and keep all `.damaged` files. If this persists: stop {name}, run \
-                 `rondel store accept-loss DIR` on its data directory, and start it; the lost keys then read as never \
-                 written. Do this on one node at a time, until `rondel doctor` reports no loss. Then bring the keys \
-                 back with `rondel backup restore BACKUPS`"
+                 `rondel store accept-loss DIR` on its data directory as the node's user, and start it; the lost keys then \
+                 read as never written. Do this on one node at a time, until `rondel doctor` reports no loss. Then bring \
+                 the keys back with `rondel backup restore BACKUPS`"
             ),
         ));
     }
@@ -191,7 +213,9 @@ fn of_hints(node: &NodeStatus, members: &[MemberStatus], speaking: &[&NodeStatus
             format!("{hints} hints wait at {} for {}{}", node.name, kept.member, kept.pace()),
             "It is read last until hinted handoff is complete.",
             match member(&kept.member) {
-                Some(_) => "wait; if the number does not fall, check its log",
+                Some(_) => {
+                    "wait; if the number does not fall, check its log, and allow UDP to its `listen.bulk`"
+                }
                 None => "it is no longer a member: start it once more, or run `rondel cluster forget` for it",
             },
         )
@@ -247,7 +271,8 @@ fn of_vitals(name: &str, vitals: &Vitals) -> Vec<Finding> {
             format!("other replicas have writes from {name} that it does not have"),
             "It has lost them, or two processes run as the same node.",
             "stop the second process, if there is one. If its data directory was restored from a snapshot, the \
-             writes are repaired automatically. Otherwise its disk has lost acknowledged writes: replace it",
+             writes are repaired automatically. If a client invents causal contexts, correct it. Otherwise its disk \
+             has lost acknowledged writes: replace it",
         );
     }
     if lately.is_slow {
@@ -255,8 +280,8 @@ fn of_vitals(name: &str, vitals: &Vitals) -> Vec<Finding> {
             (Warning, "requests-slow"),
             format!("the p99 latency of {name} is above 100 ms"),
             "Clients see slow requests.",
-            "check with `rondel top` whether it is one node or all; give a slow one a faster disk or more \
-             memory, and add nodes if all CPUs are busy",
+            "`rondel log slow` names the cause; check with `rondel top` whether it is one node or all; give a slow one a \
+             faster disk or more memory, and add nodes if all CPUs are busy",
         );
     }
     if lately.lacks_items {
@@ -282,7 +307,8 @@ fn of_vitals(name: &str, vitals: &Vitals) -> Vec<Finding> {
             format!("the replication lag of {name} behind a linked cluster is {lag}"),
             "If the remote cluster failed now, its writes of that period could be lost.",
             "`rondel link` shows what blocks the link. Start nodes that are down, on both sides, and check that \
-             the nodes of both clusters reach each other. The initial sync of a large cluster takes a while",
+             the nodes of both clusters reach each other. The initial sync of a large cluster takes a while, and \
+             `rondel link limit` may slow it. If that cluster is permanently lost: `rondel link remove NAME`",
         );
     }
     if vitals.memory_bytes * 100 > vitals.machine_memory_bytes * MEMORY_PERCENT

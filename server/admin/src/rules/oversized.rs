@@ -1,4 +1,4 @@
-//! The diagnostic rule for keys that concurrent writes have made larger than any one write may be.
+//! The diagnostic rule for oversized keys: concurrent writes have made them larger than any one write may be.
 
 use super::{
     Finding,

@@ -21,7 +21,8 @@ pub(super) fn add_findings(status: &Status, found: &mut Vec<Finding>) {
             (Critical, "disk-hung"),
             text,
             "No sync has finished for over 10 seconds. The node stores no writes, so its partitions have one replica less.",
-            "check the volume, and `journalctl -k`. The node resumes by itself when its disk does. Stop no other node meanwhile",
+            "check the volume, and `journalctl -k`. The node resumes by itself when its disk does. Stop no other node meanwhile. \
+             If the disk is permanently lost, stop the node and remove it",
         ).about(node));
     }
 
@@ -30,7 +31,8 @@ pub(super) fn add_findings(status: &Status, found: &mut Vec<Finding>) {
             (Warning, "slots-unfilled"),
             format!("{node} has not filled {slots} of its slots yet"),
             "They were on a store that is lost. Until they are filled, their partitions have one replica less.",
-            "wait: `rondel transfers` shows the progress. Ask `rondel cluster may-stop NODE` before you stop another node",
+            "wait: `rondel transfers` shows the progress. If it stalls, start members that are down, and check its `--limit`. \
+             Ask `rondel cluster may-stop NODE` before you stop another node",
         ).about(node));
     }
 

@@ -21,7 +21,7 @@ const DELIVERY_LAG_MAX: Duration = Duration::from_secs(300);
 const AFTER_LOSS: &str = "run `rondel repair salvage DIRECTORY` on the data directories of removed nodes, if you have any; list \
                           damaged objects with `rondel s3 check`, and restore them from a backup; create a private bucket \
                           with an S3 client, and copy the remaining data into it with `rondel s3 lost-found BUCKET`; once that has \
-                          succeeded, run `rondel s3 gc --force`";
+                          succeeded, review the lifecycle rules, and run `rondel s3 gc --force`, which deletes that data permanently";
 
 pub(super) fn findings(nodes: &[&NodeStatus]) -> Vec<Finding> {
     let of_report = |report: &NodeReport| {
@@ -68,7 +68,11 @@ fn delivery_behind(backlog: &Backlog) -> Option<Finding> {
         ("the delivery of S3 events", "Events are queued, but a key with too many drops its oldest.")
     };
     let (verb, remedy) = if backlog.is_failing {
-        ("fails, and is", "remove the cause that `rondel s3 status` shows; the nodes retry by themselves")
+        (
+            "fails, and is",
+            "remove the cause that `rondel s3 status` shows; the nodes retry by themselves. If the target is \
+             permanently gone, remove it from the bucket's configuration",
+        )
     } else {
         ("is", "if the lag in `rondel s3 status` keeps growing, speed up the target or write less")
     };

@@ -1,6 +1,6 @@
-//! The rules for an upgrade to this release, which the new binary evaluates on the status of the old cluster.
+//! The rules for `rondel doctor --upgrade`. The new binary evaluates them on the status of the old cluster.
 //!
-//! They follow "Upgrading to 0.1.6" in `docs/operating/upgrading.md`.
+//! They follow the upgrade steps in the changelog.
 
 use super::{
     Finding,
