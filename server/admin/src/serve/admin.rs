@@ -119,9 +119,12 @@ async fn index(headers: HeaderMap) -> Response {
     ([(header::VARY, "accept")], answer).into_response()
 }
 
+/// The query of `GET /health`, whose response is a [`Health`].
 #[derive(Deserialize)]
 struct HealthQuery {
+    /// Also fail while this capability is unavailable.
     capability: Option<String>,
+    /// Also fail until the node has its data.
     #[serde(default)]
     complete: bool,
 }
@@ -166,10 +169,12 @@ async fn metrics<S: AdminService>(State(service): State<Arc<S>>) -> Response {
     ([(header::CONTENT_TYPE, METRICS_TYPE)], super::unused_series::omit(&service.metrics())).into_response()
 }
 
-/// The query of `GET /v1/status`: which nodes to ask, and whether all of them ping their peers.
+/// The query of `GET /v1/status`, whose response is a [`Status`].
 #[derive(Deserialize)]
 struct Of {
+    /// `all` adds the reports of the other nodes, and the findings of `rondel doctor`.
     of: Option<String>,
+    /// Have all nodes ping their peers. A request a few seconds later then also describes the paths that were idle.
     #[serde(default)]
     probe: bool,
 }

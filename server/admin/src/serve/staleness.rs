@@ -52,11 +52,11 @@ const PROBE_WRITE_WITHIN: Duration = Duration::from_secs(2);
 /// Returns the routes.
 pub(super) fn router(authorizer: &Authorizer) -> Resources<Arc<NodeAdmin>> {
     let probing = Arc::new(Mutex::new(()));
-    let start = move |node, asked| probe(probing.clone(), node, asked);
+    let probe = move |node, asked| probe(probing.clone(), node, asked);
     Resources::new(authorizer).route(View, "/v1/staleness", get(predict)).route(
         Operate,
         "/v1/staleness/probe",
-        post(start),
+        post(probe),
     )
 }
 

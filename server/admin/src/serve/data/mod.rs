@@ -1,5 +1,22 @@
 //! The routes of the console's data browser. They pass [admission](super::admission), and need the permissions that the
 //! same reads need in the client APIs.
+//!
+//! | route under `/v1/data` | parameters | response |
+//! |---|---|---|
+//! | `types` | | `types` |
+//! | `buckets` | `type`, `prefix` | `buckets`. Each page reads the names of all buckets |
+//! | `keys` | `type`, `bucket`, `prefix` | `keys`, in byte order |
+//! | `range` | those of `keys`, and of a `RangeQuery` | `count`, `results`. A count has no default limit |
+//! | `s3/buckets` | | `enabled`, `buckets` |
+//! | `s3/objects` | `bucket`, `prefix` | `folders`, `objects` |
+//! | `s3/versions` | `bucket`, `key` | `versions`, newest first, and `lost` |
+//! | `s3/settings` | `bucket` | `settings`, which is null except for the owner and administrators, and `backlogs` |
+//! | `dynamodb/tables` | | `enabled`, `tables` |
+//! | `dynamodb/table` | `table` | `keys`, `indexes`, `ttl_attribute`, `has_stream` |
+//! | `dynamodb/items` | `table` | `items`, in DynamoDB's JSON |
+//! | `dynamodb/item` | `table`, and a `key` such as `{"id":{"S":"a"}}` | `item`, or null |
+//!
+//! `/v1/object` takes `type`, `bucket` and `key`. A page has up to `limit` entries: pass its `next` as `after` until that is null.
 
 mod dynamodb;
 mod listings;

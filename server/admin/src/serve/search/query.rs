@@ -1,4 +1,8 @@
 //! `GET /v1/search/query`: a search for the command line and the console, with typed values and cursors.
+//!
+//! `parse` has the parameters. Most are flags of `rondel search query`; `filter`, `field`, `facet`, `facet_range`, `facet_query`,
+//! `boost_query` and `stats` can be repeated. `query_fields`, `phrase_fields`, `minimum_match`, `tie` and `boost_query` are Solr's
+//! `qf`, `pf`, `mm`, `tie` and `bq`. The first page's `cursor` is `*`.
 
 use super::{Context, authorize, invalid};
 use crate::{
