@@ -126,7 +126,9 @@ pub(crate) struct Options {
 
 const FILES: &str = "A record in JSON is an object with `key`, `value` and, optionally, `bucket`; `key_base64` and `value_base64` hold binary data. It may have `content_type`, `charset`, `content_encoding`, `metadata`, `indexes` and `links`, as `rondel kv export` writes them.
 
-CSV and TSV need a header, with the columns `key` and `value` (unknown ones beside them are ignored), or any columns and --key-column.";
+CSV and TSV need a header, with the columns `key` and `value` (unknown ones beside them are ignored), or any columns and --key-column.
+
+With --types, `number` reads 1,234.50 and `decimal-comma` reads 1.234,50. Except in strings, an empty cell, NA, N/A, #N/A, NaN, null and \\N become null. `auto` scans the whole input first, so it copies a pipe to a temporary file. It leaves as strings the key, codes such as 01067, versions such as 1.10 beside 1.9, numbers that a 64-bit float would round, and columns whose decimal separator is ambiguous. Give --verify the same --types.";
 
 fn encoding(name: &str) -> Result<&'static Encoding, String> {
     let known = Encoding::for_label(name.as_bytes());
