@@ -103,7 +103,7 @@ fn innermost_command<'a, 'w>(
 }
 
 /// Returns a command with its operands, such as `rondel kv set BUCKET KEY [VALUE]`.
-pub(crate) fn synopsis(path: &str, command: &Command) -> String {
+fn synopsis(path: &str, command: &Command) -> String {
     let mut synopsis = path.to_owned();
     for operand in command.get_positionals() {
         let name = operand.get_value_names().and_then(<[_]>::first).map(ToString::to_string);

@@ -32,14 +32,14 @@ const EVERYDAY_COMMANDS: [(&str, &str); 12] = [
 ];
 
 /// Top-level commands that the help lists together.
-pub(crate) struct CommandGroup {
-    pub(crate) heading: &'static str,
+struct CommandGroup {
+    heading: &'static str,
     /// The names, with the most used commands first.
-    pub(crate) commands: &'static [&'static str],
+    commands: &'static [&'static str],
 }
 
 /// The groups, in the order of the help.
-pub(crate) const GROUPS: [CommandGroup; 4] = [
+const GROUPS: [CommandGroup; 4] = [
     CommandGroup {
         heading: "Data commands",
         commands: &["kv", "dt", "search", "mapreduce", "feed", "lock", "shell"],

@@ -3,7 +3,7 @@
 use crate::harness::{Node, eventually, rondel};
 
 /// The page that tells operators of every metric.
-const PAGE: &str = include_str!("../../../docs/operating/metrics.md");
+const PAGE: &str = include_str!("../../../docs/reference/metrics.md");
 
 #[test]
 fn a_node_reports_every_metric_of_its_store_that_the_page_has() {
@@ -19,6 +19,10 @@ fn a_node_reports_every_metric_of_its_store_that_the_page_has() {
     let text = node.metrics();
     for name in names {
         assert!(text.contains(&format!("# TYPE {name} ")), "{name} is not in {text}");
+    }
+    let exported = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
+    for name in exported.filter(|name| name.starts_with("rondel_")) {
+        assert!(PAGE.contains(&format!("`{name}")), "the page's generator has not found {name}");
     }
     for name in ["resident_memory_bytes", "cpu_seconds_total", "open_fds", "max_fds"] {
         assert!(text.contains(&format!("\nprocess_{name} ")), "{name} is not in {text}");

@@ -6,7 +6,6 @@
 mod layers;
 mod links;
 mod manifests;
-mod metrics;
 mod mutants;
 mod packages;
 mod profiles;
@@ -81,7 +80,6 @@ pub(crate) fn run() -> anyhow::Result<()> {
         findings.extend(mutants::check_source(source));
     }
     findings.extend(layers::check_sizes(&sources));
-    findings.extend(metrics::check(&sources, &read(&root.join(metrics::PAGE))?));
     findings.extend(packages::check(&root, &sources)?);
     findings.extend(versions::check(&root, env!("CARGO_PKG_VERSION"))?);
     findings.extend(profiles::check(&read(&root.join("Cargo.toml"))?)?);
