@@ -1,4 +1,4 @@
-//! Bounds on the work and the memory that one change can cause (docs/using/limits.md).
+//! Bounds on the work and the memory that one change can cause (docs/reference/limits.md).
 //!
 //! They apply to changes only. A value that an earlier release stored beyond them stays readable, and can be deleted.
 

@@ -1,4 +1,4 @@
-//! Request limits that both client interfaces share. docs/using/limits.md lists all limits.
+//! Request limits that both client interfaces share. docs/reference/limits.md lists all limits.
 
 use crate::operations::Error;
 use rondel_kv::NAME_BYTES_MAX;

@@ -1,14 +1,19 @@
 """Checks that SUMMARY.md lists every page, and that every link, image and anchor within the site exists.
 
+The links of released alerts, which runbooks.txt lists, must lead to a heading too, if need be by a redirect.
+
 Usage: check.py DOCS SITE
 """
 
 import re
 import sys
+import tomllib
 from collections.abc import Iterator
 from html.parser import HTMLParser
 from pathlib import Path
-from urllib.parse import unquote, urlsplit
+from urllib.parse import unquote, urljoin, urlsplit
+
+RUNBOOKS = Path(__file__).with_name("runbooks.txt")
 
 
 class Page(HTMLParser):
@@ -57,10 +62,22 @@ def dead_links(site: Path) -> Iterator[str]:
                 yield f"{path.relative_to(site)}: `{target}` names no heading"
 
 
+def dead_runbooks(docs: Path, site: Path) -> Iterator[str]:
+    book = tomllib.loads((docs / "book.toml").read_text(encoding="utf-8"))
+    redirects: dict[str, str] = book["output"]["html"]["redirect"]
+
+    for runbook in RUNBOOKS.read_text(encoding="utf-8").split():
+        link = runbook.removeprefix("docs").replace(".md", ".html")
+        url = urlsplit(urljoin(link, redirects.get(link, link)))
+        file = site / url.path.removeprefix("/")
+        if not file.is_file() or url.fragment not in Page(file).anchors:
+            yield f"released alerts link to `{runbook}`, which is gone: add a redirect to book.toml"
+
+
 def main() -> None:
     docs, site = (Path(argument).resolve() for argument in sys.argv[1:])
 
-    findings = [*unlisted_pages(docs), *dead_links(site)]
+    findings = [*unlisted_pages(docs), *dead_links(site), *dead_runbooks(docs, site)]
     if findings:
         sys.exit("\n".join(findings))
 

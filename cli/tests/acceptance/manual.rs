@@ -8,37 +8,30 @@ use crate::{
 use std::{fs, os::unix::fs::symlink, path::Path, process::Command};
 
 /// The page with the patches for Riak's Python client, which the programs of other pages import.
-pub(crate) const MIGRATION_PAGE: &str = include_str!("../../../docs/using/moving-from-riak.md");
+pub(crate) const MIGRATION_PAGE: &str = include_str!("../../../docs/using/migrating.md");
 
 /// The pages that a reader can try in one cluster: none changes what another one shows. Those that list all types, or all
 /// buckets, come first.
-const PAGES: [&str; 17] = [
-    include_str!("../../../docs/using/bucket-types.md"),
+const PAGES: [&str; 12] = [
     include_str!("../../../docs/using/http.md"),
     include_str!("../../../docs/using/data-model.md"),
     include_str!("../../../docs/using/quorums.md"),
-    include_str!("../../../docs/using/siblings.md"),
     include_str!("../../../docs/using/data-types.md"),
     include_str!("../../../docs/using/ranges.md"),
     include_str!("../../../docs/using/search.md"),
-    include_str!("../../../docs/using/search-facets.md"),
-    include_str!("../../../docs/using/mapreduce.md"),
-    include_str!("../../../docs/using/feeds.md"),
     include_str!("../../../docs/using/transactions.md"),
     include_str!("../../../docs/using/data-modelling.md"),
     include_str!("../../../docs/using/consistency.md"),
     include_str!("../../../docs/using/import-and-export.md"),
-    include_str!("../../../docs/using/search-schemas.md"),
+    include_str!("../../../docs/using/search-queries.md"),
     include_str!("../../../docs/using/hooks.md"),
 ];
 
-/// The pages that continue in the cluster of the S3 page, with its bucket and its access key.
-const S3_PAGES: [&str; 4] = [
-    include_str!("../../../docs/using/s3-access.md"),
-    include_str!("../../../docs/using/s3-encryption.md"),
-    include_str!("../../../docs/using/s3-object-lock.md"),
-    include_str!("../../../docs/using/s3-events.md"),
-];
+/// These pages end with a section that needs another cluster.
+const FEEDS_PAGE: &str = include_str!("../../../docs/using/feeds.md");
+const S3_REPLICATION_PAGE: &str = include_str!("../../../docs/using/s3-replication.md");
+const WEBHOOKS: &str = "## Webhooks";
+const S3_EVENTS: &str = "## Event notifications";
 
 #[test]
 fn the_examples_of_all_pages_are_true_one_after_the_other() {
@@ -53,7 +46,8 @@ fn the_examples_of_all_pages_are_true_one_after_the_other() {
     let python = python_client::environment();
     let preamble = preamble(&http, python.as_deref().unwrap_or(Path::new("false")));
     save_programs(MIGRATION_PAGE, &pb, folder.path());
-    for page in PAGES {
+    let (feeds, _) = FEEDS_PAGE.split_once(WEBHOOKS).unwrap();
+    for page in PAGES.into_iter().chain([feeds]) {
         match &python {
             Err(why) if page.contains("\n$ python ") => skipped("RONDEL_TEST_PYTHON", why),
             _ => {
@@ -81,18 +75,19 @@ fn the_examples_for_security_are_true() {
 /// One node plays all the machines that these pages name.
 #[test]
 fn the_examples_that_name_a_cluster_are_true() {
+    let cluster = Dev::start(1);
     let folder = tempfile::tempdir().unwrap();
-    let node = Node::start(&folder.path().join("data"), &[]);
-    node.serves();
+    symlink(cluster.dir(), folder.path().join("rondel-dev")).unwrap();
+    let http = cluster.address("node1", "http");
     // The page saves a profile, which must not be the user's.
     let environment = [("XDG_CONFIG_HOME", folder.path().to_str().unwrap())];
 
     let pages =
-        [include_str!("../../../docs/using/tutorial.md"), include_str!("../../../docs/using/commands.md")];
+        [include_str!("../../../docs/using/commands.md"), include_str!("../../../docs/operating/cluster.md")];
     for page in pages {
         let mut page = page.to_owned();
         for host in ["db1", "db2", "192.0.2.1", "192.0.2.2", "192.0.2.3"] {
-            page = page.replace(&format!("{host}:8098"), node.http());
+            page = page.replace(&format!("{host}:8098"), &http);
         }
         are_true(&page, folder.path(), "", &environment);
     }
@@ -106,7 +101,8 @@ fn the_examples_for_webhooks_are_true() {
     }
     let folder = tempfile::tempdir().unwrap();
     let port = free_ports(1);
-    let page = include_str!("../../../docs/using/webhooks.md").replace("9000", &port.to_string());
+    let (_, webhooks) = FEEDS_PAGE.split_once(WEBHOOKS).unwrap();
+    let page = webhooks.replace("9000", &port.to_string());
     let (setup, rest) = page.split_once("Start the receiver").unwrap();
     are_true(setup, folder.path(), "", &[]);
 
@@ -134,7 +130,9 @@ fn the_examples_for_s3_are_true() {
     symlink(cluster.dir(), folder.path().join("rondel-dev")).unwrap();
 
     are_true_with_aws(include_str!("../../../docs/using/s3.md"), folder.path(), "");
-    for page in S3_PAGES {
+    // These continue with the bucket and the access key of that page.
+    let (_, events) = S3_REPLICATION_PAGE.split_once(S3_EVENTS).unwrap();
+    for page in [include_str!("../../../docs/using/s3-access.md"), events] {
         are_true_with_aws(page, folder.path(), ". rondel-dev/s3.env");
     }
 }
@@ -152,7 +150,8 @@ fn the_examples_for_s3_replication_are_true() {
     symlink(west.dir(), folder.path().join("west")).unwrap();
     symlink(source.dir(), folder.path().join("rondel-dev")).unwrap();
 
-    are_true_with_aws(include_str!("../../../docs/using/s3-replication.md"), folder.path(), "");
+    let (replication, _) = S3_REPLICATION_PAGE.split_once(S3_EVENTS).unwrap();
+    are_true_with_aws(replication, folder.path(), "");
 }
 
 /// The Python client's tests run the page's programs, because they have boto3.

@@ -137,7 +137,7 @@ fn every_operation_has_a_row() {
     let s3 = quoted_after(include_str!("../../../server/s3/src/listener/routes/table.rs"), "route(\"");
 
     // Other tests compare these two lists with what a node serves.
-    let pb = include_str!("../../../docs/using/protocol-buffers.md").lines();
+    let pb = include_str!("../../../docs/using/http.md").lines();
     let pb = pb.filter(|line| line.strip_prefix("| ").is_some_and(|row| row.starts_with(char::is_numeric)));
     let description = json(include_str!("../../../server/src/http/openapi.json"));
     let methods = description["paths"]

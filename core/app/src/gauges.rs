@@ -47,13 +47,10 @@ pub(crate) async fn run(node: Cluster, recorder: Arc<PrometheusRecorder>) {
 }
 
 fn set_backlog(kind: &'static str, backlog: &EntityBacklog) {
-    describe_gauge!(STATE_BYTES, "size of the largest state that is live on this node");
-    describe_gauge!(
-        OUTBOX_SENDS,
-        "length of the longest outbox that is live on this node, or stalled anywhere"
-    );
-    describe_gauge!(OUTBOX_AGE, "age of the oldest send in these outboxes");
-    describe_gauge!(MISSING_METHODS, "methods that stored sends name, and that this node's release lacks");
+    describe_gauge!(STATE_BYTES, "the largest entity state on this node, by type");
+    describe_gauge!(OUTBOX_SENDS, "the longest outbox on this node or stalled anywhere, by type");
+    describe_gauge!(OUTBOX_AGE, "age of the oldest send on this node or stalled anywhere");
+    describe_gauge!(MISSING_METHODS, "methods of stored sends that this release lacks, by type");
 
     let counts = [
         (STATE_BYTES, backlog.state_bytes),

@@ -36,8 +36,8 @@ impl Drop for BacklogEntry {
 impl Metrics {
     pub(crate) fn new(recorder: &dyn Recorder) -> Self {
         metrics::with_local_recorder(recorder, || {
-            describe_counter!(JOBS, "MapReduce jobs that this node has coordinated, by outcome");
-            describe_counter!(HOOK_CALLS, "Calls of commit hooks that are scripts, by outcome");
+            describe_counter!(JOBS, "MapReduce jobs that this node has coordinated");
+            describe_counter!(HOOK_CALLS, "Calls of commit hooks that are scripts");
             Self {
                 jobs_ok: counter!(JOBS, "outcome" => "ok"),
                 jobs_failed: counter!(JOBS, "outcome" => "failed"),

@@ -26,17 +26,17 @@ pub(crate) struct Metrics {
 impl Metrics {
     pub(crate) fn new(recorder: Arc<dyn Recorder + Send + Sync>) -> Self {
         with_local_recorder(&*recorder.clone(), || {
-            describe_counter!(QUERIES, "Searches that this node has coordinated, by outcome");
-            describe_gauge!(DOCUMENTS, "Documents of an index on this node");
-            describe_gauge!(INDEX_BYTES, "The size of an index on this node");
-            describe_gauge!(LAG_SECONDS, "The age of the oldest change that waits to be indexed");
-            describe_gauge!(UNVERIFIED_CELLS, "Hash tree leaves in which an index may differ from the rows");
+            describe_counter!(QUERIES, "Searches that this node has coordinated");
+            describe_gauge!(DOCUMENTS, "Documents on this node, by index");
+            describe_gauge!(INDEX_BYTES, "Size on this node, by index");
+            describe_gauge!(LAG_SECONDS, "Age of the oldest unindexed change, by index");
+            describe_gauge!(UNVERIFIED_CELLS, "Hash tree leaves left to index or check, by index");
             Self {
                 recorder,
                 queries_ok: counter!(QUERIES, "outcome" => "ok"),
                 queries_invalid: counter!(QUERIES, "outcome" => "invalid"),
                 queries_unavailable: counter!(QUERIES, "outcome" => "unavailable"),
-                query_seconds: histogram!(description: "The duration of the searches that this node has coordinated", "rondel_search_query_seconds"),
+                query_seconds: histogram!(description: "Duration of searches", "rondel_search_query_seconds"),
                 corrupt_segments: counter!(description: "Corrupt index segments that were found and rebuilt", "rondel_search_corrupt_segments_total"),
             }
         })

@@ -19,7 +19,7 @@ impl AdmissionMetrics {
     pub(crate) fn new(recorder: &dyn Recorder) -> Self {
         metrics::with_local_recorder(recorder, || {
             let name = "rondel_admission_refusals_total";
-            describe_counter!(name, Unit::Count, "Requests that admission has refused or ended, by reason");
+            describe_counter!(name, Unit::Count, "Requests that admission has refused or ended");
             let shed = "rondel_admission_shed_requests_total";
             describe_counter!(
                 shed,

@@ -1,4 +1,4 @@
-//! The audit log: logins, refusals and changes, as one line of JSON each (docs/operating/audit-log.md).
+//! The audit log: logins, refusals and changes, as one line of JSON each (docs/operating/security.md).
 //!
 //! Requests never wait for it: they add events to a bounded queue, which a dedicated thread writes. A repeated refusal,
 //! login or read is written once a minute, with a count, because every HTTP request carries a login.

@@ -1,4 +1,4 @@
-//! Error codes in the headers and JSON bodies of HTTP responses (docs/using/errors.md).
+//! Error codes in the headers and JSON bodies of HTTP responses (docs/reference/limits.md).
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use rondel_core::Cluster;

@@ -1,4 +1,4 @@
-//! Limits on the field count and nesting of a Protocol Buffers request, checked before decoding (docs/using/limits.md).
+//! Limits on the field count and nesting of a Protocol Buffers request, checked before decoding (docs/reference/limits.md).
 //!
 //! A field of two bytes can decode to a struct of a hundred or more, so the length of a frame bounds neither the memory nor
 //! the time of decoding. This walks the encoded message without allocating, and stops at the first limit.

@@ -1,4 +1,4 @@
-//! Webhook targets: the HTTP endpoints to which a node may post signed JSON (docs/using/webhooks.md).
+//! Webhook targets: the HTTP endpoints to which a node may post signed JSON (docs/using/feeds.md).
 //!
 //! Only a node's configuration defines a target, so no client can aim a request at an address of its choice. A URL may
 //! contain a token, and a response may contain anything, so no error quotes either.

@@ -121,7 +121,7 @@ impl ChangeImpact {
                 changes_binary
                     || self.tested.contains("xtask-history")
                     || touches(&["xtask/netns/", "client/python/", "client/typescript/"])
-                    || touches(&["docs/operating/load-balancer.md"])
+                    || touches(&["docs/operating/production.md"])
             }
             _ if step.contains("seeds") || step.starts_with("replay-") => self.tested.contains("xtask-sim"),
             _ => true,

@@ -9,10 +9,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The most lines of a crate, without its tests.
+/// The most lines of a crate, without its tests and comments.
 const CRATE_LINES_MAX: usize = 45_000;
 
-/// The most lines of all crates outside `xtask`, without their tests. The time of a build follows it.
+/// The most lines of all crates outside `xtask`, without their tests and comments. The time of a build follows it.
 const PRODUCT_LINES_MAX: usize = 333_300;
 
 /// The layers of a crate, lowest first. The modules of one layer may use each other.
@@ -131,14 +131,14 @@ pub(super) fn check_sizes(sources: &[Source]) -> Vec<Finding> {
     let mut lines: BTreeMap<&Path, usize> = BTreeMap::new();
     for source in sources {
         if let Some(folder) = source.path.ancestors().find(|folder| folder.ends_with("src")) {
-            *lines.entry(folder).or_default() += source.lines_before_tests;
+            *lines.entry(folder).or_default() += source.code_lines;
         }
     }
 
     let of_product = lines.iter().filter(|(folder, _)| !folder.starts_with("xtask"));
     let total: usize = of_product.map(|(_, lines)| lines).sum();
     let text =
-        format!("I9: the product has {total} lines besides the tests, and {PRODUCT_LINES_MAX} are allowed");
+        format!("I9: the product has {total} lines of code, and {PRODUCT_LINES_MAX} are allowed");
     let excess = (total > PRODUCT_LINES_MAX).then(|| Finding { path: "Cargo.toml".into(), line: 0, text });
 
     lines.retain(|_, lines| *lines > CRATE_LINES_MAX);
@@ -146,7 +146,7 @@ pub(super) fn check_sizes(sources: &[Source]) -> Vec<Finding> {
         path: PathBuf::from(folder),
         line: 0,
         text: format!(
-            "I9: {lines} lines besides the tests, and {CRATE_LINES_MAX} are allowed: split the crate"
+            "I9: {lines} lines of code, and {CRATE_LINES_MAX} are allowed: split the crate"
         ),
     };
     lines.into_iter().map(finding).chain(excess).collect()

@@ -32,6 +32,8 @@ pub(super) struct Source {
     pub(super) lines: usize,
     /// Lines before the first item that exists only in tests.
     pub(super) lines_before_tests: usize,
+    /// Those of `lines_before_tests` that are no comments.
+    pub(super) code_lines: usize,
 }
 
 impl Source {
@@ -41,6 +43,8 @@ impl Source {
         let lines = text.lines().count();
         let tests_begin = file.items.iter().filter(|item| is_test_only(item)).filter_map(first_line).min();
         let is_test = path.ends_with("tests.rs") || path.components().any(|part| part.as_os_str() == "tests");
+        let lines_before_tests = tests_begin.map_or(if is_test { 0 } else { lines }, |line| line - 1);
+        let is_code = |line: &&str| !line.trim_start().starts_with("//");
         let production = file.items.iter().filter(|item| !is_test && !is_test_only(item));
         let production = production.map(ToTokens::to_token_stream);
         Ok(Self {
@@ -57,7 +61,8 @@ impl Source {
             has_module_docs: file.attrs.iter().any(is_documentation),
             is_generated: text.starts_with("// @generated"),
             lines,
-            lines_before_tests: tests_begin.map_or(if is_test { 0 } else { lines }, |line| line - 1),
+            lines_before_tests,
+            code_lines: text.lines().take(lines_before_tests).filter(is_code).count(),
             path,
         })
     }
@@ -78,6 +83,7 @@ impl Source {
         self.is_test = true;
         self.words.clear();
         self.lines_before_tests = 0;
+        self.code_lines = 0;
     }
 
     /// Where these words follow each other; `::` counts as one word.
@@ -201,7 +207,7 @@ mod tests {
         let source = parse("//! Docs.\nfn a() {}\n\n#[cfg(test)]\nmod tests {\n    use tokio::test;\n}\n");
         assert_eq!(source.lines_with(&["tokio"]).count(), 0);
         assert!(source.all_words.iter().any(|word| word.text == "tokio"));
-        assert_eq!((source.lines, source.lines_before_tests), (7, 3));
+        assert_eq!((source.lines, source.lines_before_tests, source.code_lines), (7, 3, 2));
     }
 
     #[test]

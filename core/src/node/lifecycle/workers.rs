@@ -2,7 +2,7 @@
 //!
 //! A worker is essential if it keeps protocol state in memory, or if a pause would break a guarantee. Every other
 //! worker finds its work again in the store and the cluster state, as it does after a restart of the node.
-//! docs/operating/workers.md lists the names.
+//! docs/reference/metrics.md lists the names.
 
 use crate::{
     anti_entropy::{self, exchange},

@@ -1,5 +1,5 @@
 //! Explains a slow or failed request: asks the replicas of its slowest key what they have waited for meanwhile, and names
-//! the bottleneck (docs/operating/logs.md).
+//! the bottleneck (docs/operating/monitoring.md).
 
 use crate::{
     dispatch::request_trace::{Call, RequestTrace},

@@ -1,4 +1,4 @@
-//! Diagnostic rules for wrong clocks, and for what they leave behind.
+//! Diagnostic rules for wrong clocks and what they leave behind.
 
 use super::{
     Finding,

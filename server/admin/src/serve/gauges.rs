@@ -38,7 +38,7 @@ impl Gauges {
         describe_gauge!(UNFILLED, "Slots of a lost store that this node has yet to fill");
         describe_gauge!(DISK_FREE, "Free space on the file system with the data directory");
         describe_gauge!(DISK_SIZE, "The size of the file system with the data directory");
-        describe_gauge!(QUOTA_USED, "The used share of the fullest storage quota, by scope");
+        describe_gauge!(QUOTA_USED, "The used share of the fullest storage quota");
         describe_gauge!(STOPPED_INDEXES, "Search indexes that this node has stopped updating after an error");
         describe_gauge!(
             KEY_FILE_FAILING,

@@ -1,6 +1,6 @@
 //! The slow request log: explains slow and failed requests at a bounded rate, and keeps the latest entries.
 //!
-//! A request is explained in a task of its own, so its client never waits for that (docs/operating/logs.md).
+//! A request is explained in a task of its own, so its client never waits for that (docs/operating/monitoring.md).
 
 mod entry;
 
@@ -47,7 +47,7 @@ impl SlowLog {
     pub fn new(cluster: &Cluster, threshold: Duration, recorder: &dyn Recorder) -> Self {
         let slow_requests = metrics::with_local_recorder(recorder, || {
             let name = "rondel_client_slow_requests_total";
-            describe_counter!(name, "Requests that took at least log.slow_request_ms, by API");
+            describe_counter!(name, "Requests that took at least log.slow_request_ms");
             [Api::Pb, Api::Http, Api::S3, Api::DynamoDb]
                 .map(|api| (api, counter!(name, "api" => api.label())))
         });

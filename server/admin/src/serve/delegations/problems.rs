@@ -40,7 +40,7 @@ impl ProblemCache {
 }
 
 pub(in crate::serve) fn describe_metrics() {
-    describe_gauge!(PAUSED, "Hooks and feeds that are paused because their owner may not run them, by kind");
+    describe_gauge!(PAUSED, "Hooks and feeds that are paused because their owner may not run them");
 }
 
 /// Publishes the gauge. A scrape reads no S3 buckets, whose paused rules show as failed deliveries.
