@@ -137,17 +137,14 @@ pub(super) fn check_sizes(sources: &[Source]) -> Vec<Finding> {
 
     let of_product = lines.iter().filter(|(folder, _)| !folder.starts_with("xtask"));
     let total: usize = of_product.map(|(_, lines)| lines).sum();
-    let text =
-        format!("I9: the product has {total} lines of code, and {PRODUCT_LINES_MAX} are allowed");
+    let text = format!("I9: the product has {total} lines of code, and {PRODUCT_LINES_MAX} are allowed");
     let excess = (total > PRODUCT_LINES_MAX).then(|| Finding { path: "Cargo.toml".into(), line: 0, text });
 
     lines.retain(|_, lines| *lines > CRATE_LINES_MAX);
     let finding = |(folder, lines): (&Path, usize)| Finding {
         path: PathBuf::from(folder),
         line: 0,
-        text: format!(
-            "I9: {lines} lines of code, and {CRATE_LINES_MAX} are allowed: split the crate"
-        ),
+        text: format!("I9: {lines} lines of code, and {CRATE_LINES_MAX} are allowed: split the crate"),
     };
     lines.into_iter().map(finding).chain(excess).collect()
 }

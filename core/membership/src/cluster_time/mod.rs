@@ -17,8 +17,10 @@
 //! * Cluster time has a *floor*: the time of the last majority that had not jumped back. Steady time lags after an
 //!   outage, so a node that boots with a dead clock battery would otherwise acknowledge sessions that have already
 //!   expired. Passed time ignores the floor.
+//!
 //! Two removals go by cluster time, because clients already see their data as deleted: a write replaces the siblings
 //! that read as expired, and S3 collects the chunks of replaced objects.
+//!
 //! This is a pure state machine. Every time in it is an offset in milliseconds from the node's boot clock, so it changes
 //! only with a poll. `node::peers::time_polls` supplies the samples, and publishes the result.
 

@@ -157,8 +157,7 @@ fn a_cluster_grown_one_member_at_a_time_moves_only_what_each_new_one_gets() {
     }
 }
 
-/// Checks the table in docs/operating/members.md. Columns: partitions, members before and after, slots moved, and the fewest and
-/// most slots per member afterwards.
+/// Columns: partitions, members before and after, slots moved, and the fewest and most slots per member afterwards.
 #[test]
 fn what_the_manual_says_of_moves_is_so() {
     let said = [
