@@ -326,7 +326,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                 stage(&hosts, Wish::Fallbacks { fallbacks }, output).await
             }
             Command::Forget(Forget { node, hosts }) => {
-                irreversible::confirm(&format!("the cluster gives up the data that only {node} has"), output)?;
+                irreversible::confirm(&format!("the cluster gives up the data that only the removed {node} has"), output)?;
                 let gone = api::Forget { node };
                 change::<serde_json::Value>(&hosts, "/v1/cluster/forget", &gone).await?;
                 Ok(output.report(&Confirmation { done: "the cluster no longer waits for its data" })?)

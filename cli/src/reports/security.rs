@@ -50,7 +50,7 @@ impl Report for Preview {
             true => Ok(()),
             false => writeln!(
                 out,
-                "not asked: {}. Name all admin listeners with --admin",
+                "not asked: {}. Name all admin listeners with --admin, or run this on each node",
                 self.not_asked.join(", ")
             ),
         }

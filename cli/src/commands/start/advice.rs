@@ -23,8 +23,8 @@ pub(super) fn explain(error: NodeError) -> anyhow::Error {
              ADDRESS:{bulk_port} (listen.cluster and listen.bulk)"
         ),
         NodeError::NoOrigin { .. } => {
-            "if there should be a node, mount its disk; to join a cluster, set cluster.join (--join TOKEN); to start one, set \
-             cluster.founders (--founders 1 for a single node)"
+            "if there should be a node, mount its disk; to join or rejoin a cluster, set cluster.join (--join TOKEN) to a \
+             token from `rondel cluster token`; to start one, set cluster.founders (--founders 1 for a single node)"
                 .into()
         }
         NodeError::MemberExpected { address, .. } => format!(

@@ -24,7 +24,8 @@ pub(super) fn findings(status: &Status, speaking: &[&NodeStatus]) -> Vec<Finding
             (Critical, "forming"),
             format!("the cluster is bootstrapping: {} of {needed} nodes have joined", cluster.present),
             "No node is ready until all initial members have joined.",
-            "start the others, with the same `cluster.founders`",
+            "start the others, with the file `join-token` of the first node's directory as `cluster.join`, or with the same \
+             `cluster.peers` and `cluster.founders`",
         ));
     }
     found.extend(fork(speaking));

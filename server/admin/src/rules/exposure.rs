@@ -4,7 +4,7 @@ use super::{Finding, Severity::Note};
 use crate::api::status::NodeStatus;
 use std::collections::BTreeSet;
 
-pub(crate) const REMEDY: &str = "add users and run `rondel security enable --closed`, bind these listeners to 127.0.0.1, \
+pub(crate) const REMEDY: &str = "run `rondel security enable --closed` once your users exist, bind these listeners to 127.0.0.1, \
     or admit only trusted hosts with a firewall";
 /// A finding names this many nodes, and counts the others.
 const NAMES_MAX: usize = 3;

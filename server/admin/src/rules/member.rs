@@ -63,6 +63,7 @@ fn down(MemberStatus { name, address, .. }: &MemberStatus) -> Finding {
     let gone = shell_word(name);
     let remedy = format!(
         "restart it; if it runs, allow UDP to {address} (`listen.cluster`), and see `rondel doctor --network`; \
+         if it has lost its disk, start it with an empty one and a new token from `rondel cluster token`; \
          if it is permanently lost: `rondel cluster replace {gone} NEW --force` with a node that has \
          just joined, or `rondel cluster leave {gone} --force`, then `rondel cluster plan` and `rondel cluster \
          commit`"
