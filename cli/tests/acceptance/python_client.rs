@@ -15,7 +15,7 @@ use std::{
 
 const PYTHON: &str = "python3.11";
 const REQUIREMENTS: &str = include_str!("python/requirements.txt");
-const SITE_CUSTOMIZE: &str = include_str!("python/sitecustomize.py");
+const OLD_COLLECTIONS: &str = include_str!("python/old_collections.py");
 const SECURE: &str = include_str!("python/secure.py");
 
 /// What the suite tries: its own switches.
@@ -177,7 +177,9 @@ pub(crate) fn environment() -> Result<PathBuf, String> {
     fs::write(&requirements, REQUIREMENTS).unwrap();
     run(Command::new(python(&made)).args(["-m", "pip", "install", "-q", "-r"]).arg(&requirements))?;
     let packages = made.join(format!("lib/{PYTHON}/site-packages"));
-    fs::write(packages.join("sitecustomize.py"), SITE_CUSTOMIZE).unwrap();
+    // Python runs this import at every start. Debian's own `sitecustomize` would hide a module of that name.
+    fs::write(packages.join("old_collections.py"), OLD_COLLECTIONS).unwrap();
+    fs::write(packages.join("old_collections.pth"), "import old_collections\n").unwrap();
     // Another run may have been faster.
     let _ = fs::rename(&made, &environment);
     Ok(python(&environment))
