@@ -77,6 +77,11 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Feed(feed::Command),
     /// Run a command while holding a cluster-wide lock
+    ///
+    /// Waiting clients get the lock in no particular order. The signals INT, TERM, HUP, QUIT, USR1 and USR2 are
+    /// forwarded to the command, and one that ends it gives the exit code 128 plus its number. Processes that the
+    /// command leaves behind get SIGTERM after a second, and SIGKILL ten seconds later, so start a daemon with
+    /// `setsid`.
     Lock(lock::Options),
     /// Search an index by full text, or manage search indexes
     Search(Box<search::Options>),
@@ -94,6 +99,9 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Hook(hook::Command),
     /// Start an interactive shell with history and completion
+    ///
+    /// It splits a line as a POSIX shell does, but takes a JSON object or array as typed, and keeps a backslash before
+    /// a letter or digit. A comment needs a space after its `#`.
     Shell(shell::Options),
     /// Read and update CRDTs: counters, sets, maps and HyperLogLogs
     #[command(subcommand)]
@@ -103,6 +111,14 @@ pub(crate) enum Command {
     /// Show live request rates, latencies and hints of each node, or the busiest keys and partitions
     Top(top::Options),
     /// Show write latency and the probability of a stale read for each R and W
+    ///
+    /// DW is the number of disks that a write waits for: choose the row by it. WRITE P50 and P99 are latencies at the
+    /// coordinator. STALE AT 0, 1 MS and so on are the probability that a read misses a write, if it begins this long
+    /// after the acknowledgement. 99.9 % VISIBLE is the time after which that share of reads sees the write; with fewer
+    /// than 1,000 samples, it is probably too low.
+    ///
+    /// With --probe, READ AFTER is the planned delay of a read, and REAL DELAY the measured one. OBSERVED is the share
+    /// of stale reads, and PREDICTED the prediction for the real delay.
     Staleness(staleness::Options),
     /// List slow and failed requests, and change the log level
     #[command(subcommand)]
@@ -127,6 +143,11 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Quota(quota::Command),
     /// Show the number of objects and bytes in each bucket
+    ///
+    /// In the report of a month (UTC), `requests` are those that were not refused, counted as for rate limits. S3 and
+    /// DynamoDB count every request, except after a wrong signature or a rate limit. `bytes_in` and `bytes_out` count
+    /// keys and values. A search appears under the type `index`. The bucket is empty if a request had none or found
+    /// nothing in an empty one, and once a node has counted about 50,000 pairs of user and bucket.
     Usage(usage::Options),
     /// Inspect a stopped node's data directory, or merge the files of running nodes
     #[command(subcommand)]

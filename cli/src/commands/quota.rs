@@ -26,6 +26,17 @@ pub(crate) enum Command {
     #[command(visible_alias = "ls")]
     List(AdminHosts),
     /// Set a quota or rate limit. Limits that are not given are removed
+    ///
+    /// At a full quota you can still delete, remove from a CRDT, and replace all siblings with a value no larger than
+    /// the largest. In a table, only deletes succeed. A table's bytes include its indexes, but not its stream.
+    ///
+    /// Bandwidth counts keys and values in both directions. The stored bytes that a request touches beyond its traffic
+    /// and 4 KiB count too, and each 64 KiB of them also as a request.
+    ///
+    /// Each key of a batch is a request, so a node may refuse part of one. So is each item of a transaction, a job, a
+    /// delete of many S3 objects, or a batch, query or scan of a table, but there the excess delays the user's next
+    /// requests. Each change that a feed delivers is a get. The admin API counts lookups and searches, and no requests
+    /// of operators.
     Set(Set),
     /// Remove a quota or rate limit
     #[command(visible_aliases = ["delete", "del", "rm"])]

@@ -29,7 +29,8 @@ pub(crate) struct Options {
     /// Give up waiting after this time, such as 90s or 10m
     #[arg(long, value_name = "TIME", value_parser = times::seconds, requires = "wait")]
     timeout: Option<u64>,
-    /// Limit inbound transfers of each node in --admin to this many MiB per second, until it restarts
+    /// Limit each node in --admin to this many MiB per second, until it restarts. Handoff, repair, cluster links and
+    /// compaction share the limit
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=100_000))]
     limit: Option<u64>,
     #[command(flatten)]

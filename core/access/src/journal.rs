@@ -2,6 +2,18 @@
 //!
 //! A report compares the two sides of one compare-and-swap. So it is exact even if a command fails halfway, or another
 //! administrator changes the same user. It has only the fields that this module names, which keeps secrets out.
+//!
+//! In the audit log, `more.added` and `more.removed` list these attributes. A changed password is in both lists.
+//!
+//! | `on` | attributes |
+//! |---|---|
+//! | `user NAME`, `group NAME` | a `permission` with `on`, a `group` with `group_id`, a `source` with `method`, the name of an `option`, and `password` |
+//! | `key ID` | `user` with `user_id` |
+//! | `listed NAME` | the `user_id` that the name stands for in the `users` of webhooks and remotes |
+//! | `mode` | `mode` |
+//! | `ca` | the certificates of the `issuer`, and of each `trusted` CA |
+//! | `certificates NAME` | each `revoked` certificate, and a `generation` that rises when all are revoked |
+//! | `quota on/TARGET`, `quota user/NAME` | each limit |
 
 use crate::{
     Authorities, Role,

@@ -161,7 +161,7 @@ impl<E: Entity> Methods<E> {
         self.kind.wake = Some(self.erased(name, is_async, body));
     }
 
-    /// Registers `fn activate`.
+    /// Registers `fn activate`. It can cancel a timer that is due, but can't postpone it.
     pub fn activate(&mut self, run: for<'a> fn(&'a E, &'a mut Turn<E>) -> MethodFuture<'a, E::Live>) {
         let body: MethodBody<E> = Arc::new(move |state, _, turn| {
             Box::pin(async move {

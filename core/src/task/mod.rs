@@ -124,6 +124,8 @@ impl Builder {
     }
 
     /// As [`Builder::task`], with another bound. With 0 this node runs none, and leaves each task to its other owners.
+    ///
+    /// A task worker runs one task at a time. It is not one of the node's background workers.
     #[must_use]
     pub fn task_with_workers<T: Task>(self, workers: usize) -> Self {
         self.with(|_| import::with_import::<T>(service::of::<T>())).worker_as(

@@ -1,4 +1,4 @@
-//! Last-write-wins registers.
+//! Last-write-wins registers: the string fields of a map. They are unrelated to core's registers, the consistent keys.
 //!
 //! An assignment replaces every value that its client or coordinator has seen. Concurrent values are all kept until the
 //! next assignment. Readers on every replica see the latest, ordered by hybrid logical clock and then by dot.

@@ -3,6 +3,15 @@
 //! The node that receives a [`Job`] coordinates it. Map and link phases are [pipes](rondel_core::pipe), and run on the
 //! owners of their objects. Reduce phases run on the coordinator. JavaScript and WebAssembly run in the worker processes
 //! of [`Scripts`]. A job's results are complete, or its stream ends with an error.
+//!
+//! On a node of 3 GiB or more, jobs and scripts need this much memory in the worst case. A smaller node runs fewer
+//! workers.
+//!
+//! | what | memory of each | at once on a node |
+//! |---|---|---|
+//! | a job | its JSON, 40 MiB of key filters, and 32 MiB for each reduce phase | 16 run, and 64 wait |
+//! | a computation | 100 MiB, or 500 MiB for the largest `reduce_sort` | `node.lanes` + 2, at least 4, for one client, and three times as many in all |
+//! | a worker process | 128 MiB plus its input and result; on Linux at most 512 MiB | 8 for jobs, and 4 for hooks |
 
 mod error;
 mod hooks;

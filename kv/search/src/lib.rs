@@ -7,6 +7,16 @@
 //! that a node compares its index with its rows after a crash. A node has one set of segments for each index and
 //! service, since one for each partition would mean thousands of files. The scenarios are in
 //! `xtask/scenarios/tests/search/`.
+//!
+//! A *shard* is one node's part of an index. It covers all replicas that the node stores.
+//!
+//! On a node of 3 GiB or more, search needs this much memory in the worst case. Ordinary requests use far less.
+//!
+//! | what | memory of each | at once on a node |
+//! |---|---|---|
+//! | an index | 32 MiB of new segments, 128 MiB in a merge, and a batch of 48 MiB (400 MiB with the largest keys) | every index that receives writes |
+//! | a query's computation | 100 MiB | `node.lanes` + 2, at least 4, for one client, and three times as many in all |
+//! | a search that the node coordinates | its hits, 16 objects, and 32 MiB of results | 24 for one client, and 64 in all |
 
 mod coordinator;
 mod definitions;

@@ -2,6 +2,10 @@
 //!
 //! The owner of the rules is one of the bucket's documents. It has the hash of the rules, so rules that an earlier release
 //! replaces have no owner. Rules without an owner run for the owner of their bucket, as in those releases.
+//!
+//! If a policy forbids the owner to read or list some keys, only those keys are held back. Conditions on a client's
+//! address or headers never stop a delivery, and neither does a `Deny` of changes to the rules. A provisioning account
+//! may store rules without being allowed to read the bucket. They run as long as no policy explicitly denies the reads.
 
 use super::{ACCESS_AGE_MAX, PauseCause, WorkOwner};
 use crate::{DeliveryTargets, Guard, NodeServices};

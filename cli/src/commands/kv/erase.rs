@@ -62,7 +62,8 @@ pub(crate) struct Options {
     /// The prefix is in Base64, for a binary prefix
     #[arg(long, requires = "prefix", help_heading = ENCODING_OPTIONS)]
     prefix_base64: bool,
-    /// Objects last written longer ago than this: seconds, or a duration such as 12h or 30d
+    /// Objects last written longer ago than this: seconds, or a duration such as 12h or 30d. CRDTs have no write
+    /// time, and are kept
     #[arg(long, value_name = "TIME", group = "which", value_parser = seconds)]
     older_than: Option<u64>,
     /// Maximum number of objects to examine per second

@@ -72,6 +72,9 @@ pub(crate) enum Command {
     /// Delete objects in bulk: by bucket, key prefix or age
     Erase(erase::Options),
     /// Show or change an object's time to live
+    ///
+    /// A new time is a touch: it needs the permission to put, runs pre-commit hooks and reaches feeds, but runs no
+    /// post-commit hook. `none` counts as an ordinary put.
     Ttl(ttl::Options),
     /// Poll a key, or all keys with a prefix, and print changes
     Watch(watch::Options),

@@ -321,7 +321,7 @@ impl Operator<'_> {
         self.0.transfers().await
     }
 
-    /// Sets this node's rate limit for incoming transfers, in bytes per second.
+    /// Sets this node's rate limit for background work, such as handoff, repair and compaction, in bytes per second.
     #[doc(alias = "rate limit")]
     pub fn limit_transfers(self, bytes_per_s: u64) {
         self.0.shared.handoff.transfer_limit.set(bytes_per_s);

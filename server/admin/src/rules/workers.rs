@@ -1,4 +1,60 @@
 //! The diagnostic rules for background workers that panic, hang or keep failing.
+//!
+//! A node lists a worker once it has started it. These workers find their unfinished work in the store or the cluster
+//! state, so the node starts them again after a panic:
+//!
+//! | worker | job |
+//! |---|---|
+//! | `hinted-handoff`, `hint-discovery` | deliver the writes held for other members, and ask who holds some for this node |
+//! | `ownership-handoff` | fetches the slots that move to this node |
+//! | `memory-refill` | fetches an application's tables in memory after a restart |
+//! | `vnode-listing`, `vnode-hints`, `vnode-repair` | start an application's vnodes, deliver their hints, and compare their replicas |
+//! | `vnode-refill`, `vnode-markers` | copy vnodes that have lost their state, and collect the markers of removed keys |
+//! | `anti-entropy` | compares replicas, and fetches missing writes |
+//! | `scrubber` | reads the data files to find corrupt rows |
+//! | `rebuild`, `register-rebuild` | replace lost or corrupt rows from other replicas |
+//! | `replica-moves`, `n-val-change` | add replicas after a change of `n_val`, and remove the surplus |
+//! | `auto-rebalance`, `auto-replace` | give new members their share, and replace dead nodes; the error says why not |
+//! | `decommission`, `draining` | finish this node's departure from the cluster, or from fallback lists |
+//! | `tombstone-gc`, `gc-horizon`, `register-gc` | collect tombstones and expired values |
+//! | `sibling-cleanup` | removes values that have lost to a concurrent write |
+//! | `state-cleanup`, `type-deletion` | remove what deleted definitions leave, and finish the deletion of bucket types |
+//! | `register-expiry`, `expiry-count` | expire consistent keys, and count expired values for quotas |
+//! | `intent-sweeper`, `before-image-sweeper` | clean up after transactions and snapshots |
+//! | `secondary-indexes`, `search-indexer` | build and verify indexes |
+//! | `timers` | fires the timers of applications on core |
+//! | `schema-upgrade`, `schema-migration` | commit a new schema version, and convert the rows to it |
+//! | `feed-marks`, `feed-monitor`, `feed-delivery` | track the changes of feeds, and push them to webhooks and hooks |
+//! | `cross-cluster-replication`, `link-monitor`, `link-address` | fetch data from linked clusters, and tell them this node's address |
+//! | `s3-gc` | collects unused chunks, and applies lifecycle rules |
+//! | `s3-outbox`, `s3-courier`, `s3-feed-cleanup` | deliver S3 events and replicas |
+//! | `dynamodb-outbox` | updates the streams and global indexes of tables |
+//! | `dynamodb-upkeep` | builds new indexes, expires items, trims streams, and removes the rows of deleted tables |
+//! | `transport-connection` | sends requests to a member, and reads the replies |
+//! | `address-change`, `seed-discovery` | publish this node's address, and find members that have moved |
+//! | `quotas`, `rate-limits`, `fair-shares`, `usage-accounting` | measure what users store and send |
+//! | `certificate-reload`, `master-key-reload`, `target-file-reload` | reload changed certificates, keys and secrets |
+//! | `audit-log` | writes the audit log |
+//! | `admin-socket`, `operator-gauges` | serve the commands of an application on core, and count its failed tasks |
+//! | `status-report`, `backup-record`, `certificate-expiry`, `hint-rates` | gather facts for `rondel status` and `rondel doctor` |
+//! | `metrics-sampler`, `metrics-upkeep`, `riak-stats` | compute rates for the console, Prometheus and `/stats` |
+//!
+//! These are essential: a panic may leave their state half changed, so it takes the node out of service.
+//!
+//! | worker | job |
+//! |---|---|
+//! | `lane` | applies requests to this node's replicas |
+//! | `write-ahead-log`, `log-preallocation`, `log-gc` | write the log, and reuse its files |
+//! | `memtable-fold`, `flush` | move rows from memory to the data files, and merge their sorted runs |
+//! | `disk-space`, `disk-monitor`, `disk-probe`, `store-monitor` | notice a full or hung disk, a deleted state file or a failed store |
+//! | `consensus-proposer`, `consensus-catch-up`, `consensus-voters` | change and fetch the cluster state |
+//! | `voter-confirmation`, `fork-detection`, `lifecycle` | detect a rolled-back disk or a fork |
+//! | `failure-detector`, `gossip` | learn which members are up |
+//! | `cluster-time`, `clock-bound`, `uptime-record` | agree on the time, and record it for the next start |
+//! | `feed-loss-monitor` | expires the feeds when half of a partition's replicas are lost |
+//! | `search-supervisor` | starts and stops the search indexers |
+//! | `transport-listener`, `transport-timeouts`, `transport-watchdog` | maintain the connections between members |
+//! | `client-listeners`, `admin-listener` | accept connections from clients and operators |
 
 use super::{
     Finding,
