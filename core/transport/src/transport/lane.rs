@@ -178,8 +178,8 @@ pub(super) async fn write_lane<T>(
     let mut out = Outgoing::default();
     while lane.drain(&mut batch).await {
         let mut now = env.now();
-        // The previous batch predicts the size. A buffer that grows would be copied several times.
-        let expected_bytes = (batch.len() * item_bytes).min(WRITE_BYTES);
+        // The previous batch predicts the size. A buffer that is a few bytes short would be copied, hence the margin.
+        let expected_bytes = (batch.len() * (item_bytes + item_bytes / 8)).min(WRITE_BYTES);
         if !out.gathered.try_reclaim(expected_bytes) {
             out.gathered = BytesMut::with_capacity(expected_bytes.max(GATHER_BYTES));
         }
