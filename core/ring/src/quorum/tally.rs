@@ -42,6 +42,8 @@ pub struct Ask {
     member: Option<Occupant>,
     /// Bit mask of the seats that the node covers as a fallback.
     stands_for: u32,
+    /// Bit mask over the tally's seats that `member` occupies. It is kept because every count needs it.
+    occupies: u32,
 }
 
 /// The state of an operation's quorum.
@@ -103,6 +105,7 @@ impl Tally {
         for ask in &mut self.asks {
             let stood = bits(ask.stands_for).map(|seat| before[seat]);
             ask.stands_for = stood.fold(0, |mask, seat| mask | mask_of(&self.seats, |other| *other == seat));
+            ask.occupies = seats_of(&self.seats, ask.member);
         }
         let fresh = asks_of(list);
         self.nodes_listed = count(&self.seats, &fresh, |_| true).nodes;
@@ -125,7 +128,7 @@ impl Tally {
     fn still_needed(&self, mut ask: Ask) -> Option<Ask> {
         let alive = || self.asks.iter().filter(|it| it.node == ask.node && it.state != AskState::Failed);
         if alive().any(|other| other.member == ask.member) {
-            (ask.owned, ask.member) = (0, None);
+            (ask.owned, ask.member, ask.occupies) = (0, None, 0);
         }
         ask.stands_for &= !alive().fold(0, |mask, other| mask | other.stands_for);
         ask.stand_in &= bits(ask.stands_for).fold(0, |slots, seat| slots | 1 << self.seats[seat].slot);
@@ -183,8 +186,8 @@ impl Tally {
     /// Counts this request as a fallback's, for the same seats.
     pub(super) fn disown(&mut self, id: AskId) {
         let ask = &mut self.asks[id.0];
-        if let Some(member) = ask.member.take() {
-            ask.stands_for |= mask_of(&self.seats, |seat| seat.member == member);
+        if ask.member.take().is_some() {
+            ask.stands_for |= std::mem::take(&mut ask.occupies);
             ask.stand_in |= std::mem::take(&mut ask.owned);
         }
     }
@@ -199,7 +202,15 @@ impl Tally {
             return None;
         }
         let state = AskState::Unsent;
-        self.asks.push(Ask { node, owned: 0, stand_in: 1 << slot, state, member: None, stands_for });
+        self.asks.push(Ask {
+            node,
+            owned: 0,
+            stand_in: 1 << slot,
+            state,
+            member: None,
+            stands_for,
+            occupies: 0,
+        });
         Some(AskId(self.asks.len() - 1))
     }
 
@@ -325,7 +336,7 @@ impl Tally {
     }
 
     fn fillers(&self, counts: impl Fn(&Ask) -> bool) -> Vec<Filler> {
-        (0..self.seats.len()).map(|at| filler(&self.seats, at, &self.asks, &counts)).collect()
+        (0..self.seats.len()).map(|at| filler(at, &self.asks, &counts)).collect()
     }
 
     fn count(&self, counts: impl Fn(&Ask) -> bool) -> Achieved {
@@ -343,23 +354,25 @@ fn asks_of(list: &ActiveList) -> SmallVec<Ask, 3> {
     for &Serving { node, owned, stand_in } in list.entries() {
         let is_own = |seat: &&Seat| seat.member.node == node && owned >> seat.slot & 1 == 1;
         let stands_for = |seat: &Seat| stand_in >> seat.slot & 1 == 1 && !serves(seat.member.node, seat);
+        let member = list.seats().iter().find(is_own).map(|seat| seat.member);
         asks.push(Ask {
             node,
             owned,
             stand_in,
             state: AskState::Unsent,
-            member: list.seats().iter().find(is_own).map(|seat| seat.member),
+            member,
             stands_for: mask_of(list.seats(), stands_for),
+            occupies: seats_of(list.seats(), member),
         });
     }
     asks
 }
 
 /// Returns the nodes that cover seat number `at` if exactly the selected requests succeed.
-fn filler(seats: &[Seat], at: usize, asks: &[Ask], counts: &impl Fn(&Ask) -> bool) -> Filler {
+fn filler(at: usize, asks: &[Ask], counts: &impl Fn(&Ask) -> bool) -> Filler {
     let mut filler = Filler::default();
     for ask in asks.iter().filter(|ask| counts(ask)) {
-        let in_person = ask.member == Some(seats[at].member);
+        let in_person = ask.occupies >> at & 1 == 1;
         if in_person || ask.stands_for >> at & 1 == 1 {
             filler.in_person |= in_person;
             filler.all |= node_bit(asks, ask.node);
@@ -376,19 +389,18 @@ fn node_bit(asks: &[Ask], node: NodeId) -> u128 {
 /// Returns what the selected requests achieve if they succeed. A request calls this many times.
 fn count(seats: &[Seat], asks: &[Ask], counts: impl Fn(&Ask) -> bool) -> Achieved {
     let is_moving = seats.array_windows().any(|[left, right]| left.slot == right.slot);
-    if is_moving { count_moving(seats, asks, &counts) } else { count_stable(seats, asks, counts) }
+    if is_moving { count_moving(seats, asks, &counts) } else { count_stable(asks, counts) }
 }
 
 /// As [`count`], if each slot has one seat.
-fn count_stable(seats: &[Seat], asks: &[Ask], counts: impl Fn(&Ask) -> bool) -> Achieved {
+fn count_stable(asks: &[Ask], counts: impl Fn(&Ask) -> bool) -> Achieved {
     let mut covered = 0;
     let mut covered_in_person = 0;
     let mut nodes = 0_u128;
     for ask in asks.iter().filter(|ask| counts(ask)) {
-        let in_person = ask.member.map_or(0, |member| mask_of(seats, |seat| seat.member == member));
-        if in_person | ask.stands_for != 0 {
-            covered |= in_person | ask.stands_for;
-            covered_in_person |= in_person;
+        if ask.occupies | ask.stands_for != 0 {
+            covered |= ask.occupies | ask.stands_for;
+            covered_in_person |= ask.occupies;
             nodes |= node_bit(asks, ask.node);
         }
     }
@@ -407,9 +419,9 @@ fn count_moving(seats: &[Seat], asks: &[Ask], counts: &dyn Fn(&Ask) -> bool) -> 
     let (mut achieved, mut nodes, mut sides) = (Achieved::default(), 0, Vec::new());
     let mut first = 0;
     for slot in seats.chunk_by(|left, right| left.slot == right.slot) {
-        let owner = filler(seats, first, asks, &counts);
+        let owner = filler(first, asks, &counts);
         // A slot has a second seat while it moves.
-        let next = (slot.len() > 1).then(|| filler(seats, first + 1, asks, &counts));
+        let next = (slot.len() > 1).then(|| filler(first + 1, asks, &counts));
         first += slot.len();
         if owner.all == 0 || next.is_some_and(|next| next.all == 0) {
             continue;
@@ -423,6 +435,11 @@ fn count_moving(seats: &[Seat], asks: &[Ask], counts: &dyn Fn(&Ask) -> bool) -> 
     }
     achieved.nodes = u8::try_from(fewest(nodes, &sides)).expect("at most 128 asks");
     achieved
+}
+
+/// Returns the bit mask of the seats that a member occupies.
+fn seats_of(seats: &[Seat], member: Option<Occupant>) -> u32 {
+    member.map_or(0, |member| mask_of(seats, |seat| seat.member == member))
 }
 
 fn mask_of(seats: &[Seat], holds: impl Fn(&Seat) -> bool) -> u32 {
