@@ -46,7 +46,11 @@ struct LimitReport {
 impl Report for LimitReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         let mib = self.bytes_per_s >> 20;
-        writeln!(out, "inbound transfers are limited to {mib} MiB/s until restart; nodes: {}", self.nodes)
+        writeln!(
+            out,
+            "transfers and compaction are limited to {mib} MiB/s until restart; nodes: {}",
+            self.nodes
+        )
     }
 }
 
