@@ -10,6 +10,88 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
 pub const REPLICAS_DEFAULT: u8 = 3;
 
 /// The configuration of a node. [`NodeConfig::new`] configures a node that bootstraps a single-node cluster.
+///
+/// # Embedding a node
+///
+/// This program starts a node without `rondel-app`, and implements by hand the traits that `#[table]` would generate:
+///
+/// ```no_run
+/// use rondel_core::{
+///     Cluster,
+///     env::Env,
+///     message,
+///     node::NodeConfig,
+///     proto::{Msg, id::Actor},
+///     table::{Entry, Keyed, Read, Update},
+///     vnode::{BoxError, Ctx, Refusal, Registry, Storage},
+///     wire,
+/// };
+/// use std::collections::BTreeMap;
+///
+/// /// What is kept for one key: what each actor has counted.
+/// #[wire]
+/// #[derive(Default)]
+/// struct Count {
+///     by: BTreeMap<Actor, u64>,
+/// }
+///
+/// impl Entry for Count {
+///     const NAME: &'static str = "count";
+///
+///     fn merge(&mut self, other: Self) {
+///         for (actor, count) in other.by {
+///             let held = self.by.entry(actor).or_default();
+///             *held = count.max(*held);
+///         }
+///     }
+///
+///     fn messages(on: &mut Registry<Keyed<Self>>) {
+///         on.on::<Add>();
+///     }
+/// }
+///
+/// /// Adds to the counter, and replies with what one replica then sees.
+/// #[message(id = 1, reply = u64, write)]
+/// struct Add {
+///     amount: u64,
+/// }
+///
+/// impl Update<Count> for Add {
+///     fn update(add: &Msg<Self>, count: &mut Count, ctx: &mut Ctx<'_, Count>) -> Result<u64, Refusal> {
+///         let own = count.by.entry(ctx.actor()?).or_default();
+///         *own = own.checked_add(add.amount.to_native()).ok_or(Refusal::Because("the counter is full".into()))?;
+///         Ok(count.by.values().sum())
+///     }
+/// }
+///
+/// /// What a quorum of replicas sees.
+/// struct Total;
+///
+/// impl Read<Count> for Total {
+///     type Reply = u64;
+///
+///     fn read(self, count: &Count) -> u64 {
+///         count.by.values().sum()
+///     }
+/// }
+///
+/// #[tokio::main]
+/// async fn main() -> Result<(), BoxError> {
+///     let config = NodeConfig::new("data", "first");
+///     let cluster = Cluster::builder(Env::production(), config).table::<Count>(Storage::Durable).start().await?;
+///     cluster.serving().await?;
+///     let counts = cluster.table::<Count>();
+///     counts.update("visits", Add { amount: 1 }).await?;
+///     println!("{}", counts.get("visits", Total).await?);
+///     cluster.shutdown().await;
+///     Ok(())
+/// }
+/// ```
+///
+/// To form a cluster, give [`NodeConfig::listen`] and [`NodeConfig::bulk_listen`] fixed addresses. Set
+/// [`NodeConfig::origin`] to `Origin::Found` on the first node, and on the others to `Origin::Join` with its
+/// [`Cluster::join_token`](crate::Cluster::join_token). Nodes that you add later need a [new token](crate::node::Operator::new_join_token).
+/// [`Resources`](crate::node::Resources) has cache sizes that suit a machine.
 #[derive(Debug, Clone)]
 pub struct NodeConfig {
     /// The directory for all durable state. It is created if it is missing.

@@ -10,10 +10,10 @@ use std::{
 };
 
 /// The most lines of a crate, without its tests and comments.
-const CRATE_LINES_MAX: usize = 45_000;
+const CRATE_LINES_MAX: usize = 39_500;
 
 /// The most lines of all crates outside `xtask`, without their tests and comments. The time of a build follows it.
-const PRODUCT_LINES_MAX: usize = 333_300;
+const PRODUCT_LINES_MAX: usize = 291_500;
 
 /// The layers of a crate, lowest first. The modules of one layer may use each other.
 type Layers = &'static [&'static [&'static str]];
