@@ -62,7 +62,7 @@ rondel transfers --wait
 rondel transfers --limit 16
 rondel repair status
 rondel repair now
-rondel repair quarantine --restore
+rondel repair set-aside --restore
 rondel repair salvage /var/lib/rondel/old-node1
 rondel kv get greetings hello
 rondel kv get users ann bob
