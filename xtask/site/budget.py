@@ -1,7 +1,7 @@
 """Checks that the manual stays within the word limits of docs/budget.toml.
 
-A word is what `wc -w` counts. The comments of the Rust sources have a limit too, so that moving text there does not pass
-for cutting it.
+A word is what `wc -w` counts. The comments of the Rust sources have a limit too, so that moving text
+there does not pass for cutting it.
 
 Usage: budget.py REPOSITORY
 """
