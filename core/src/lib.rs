@@ -125,7 +125,7 @@
 //!
 //! # Testing in the simulator
 //!
-//! The module [`testing`](testing/index.html) runs a whole cluster of your application in one thread, with simulated
+//! The [module `testing`](testing/index.html) runs a whole cluster of your application in one thread, with simulated
 //! clocks, networks and disks. A test can kill nodes, cut links and skip hours, and its seed reproduces any failure.
 //! Enable the feature `testing` only for tests, so that production builds leave the simulator out:
 //!

@@ -36,7 +36,7 @@ const ROWS_PER_TURN: usize = 32;
 /// The slots among which a write with the default `n_val` finds its quorum.
 const DEFAULT_QUORUM_SLOTS: usize = 3;
 
-/// What a reply does with a row of more than [`BYTES_MAX`].
+/// What a reply does with a row of more than `BYTES_MAX`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LargeRows {
     Send,

@@ -4,8 +4,8 @@
 //! An owner that misses such a write gets it by anti-entropy. If this node fails midway, the next owner finds the same
 //! difference, so no write needs to be tracked.
 //!
-//! A round ([`comparing`]) finds the leaves that differ, [`fetching`] gets their rows, and [`writing`] merges them. A leaf
-//! with a large row is fetched outside the rounds ([`large`]).
+//! A round (`comparing`) finds the leaves that differ, `fetching` gets their rows, and `writing` merges them. A leaf
+//! with a large row is fetched outside the rounds (`large`).
 
 mod comparing;
 mod fetching;
