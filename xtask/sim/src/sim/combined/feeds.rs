@@ -35,7 +35,7 @@ pub(super) trait FeedSource {
     fn follows(&self, later: &RawChange, earlier: &RawChange) -> Result<bool, FeedError>;
 }
 
-/// Whether merging `earlier` into `later` changes nothing.
+/// Whether merging `earlier` into `later` changes nothing, except that it restores history that was pruned in between.
 pub(super) fn contains<V: State>(later: &RawChange, earlier: &RawChange) -> Result<bool, FeedError> {
     let Some((held, incoming)) = later.item()?.zip(earlier.item()?) else { return Ok(false) };
     let merged = match V::merge(&held, &incoming) {
@@ -43,6 +43,12 @@ pub(super) fn contains<V: State>(later: &RawChange, earlier: &RawChange) -> Resu
         Merged::Incoming => incoming,
         Merged::Both(item) => Msg::new(&item),
     };
+
+    // A superseded value that has returned keeps its actor in `held`, and so is not mistaken for pruned history.
+    let mut pruned = V::history(&merged);
+    pruned.retain(|dot| V::forget(&held, &[*dot]).is_none());
+    let merged = V::forget(&merged, &pruned).map_or(merged, |item| Msg::new(&item));
+
     Ok(V::digest(&later.key, &merged) == V::digest(&later.key, &held))
 }
 
