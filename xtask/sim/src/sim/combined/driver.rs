@@ -67,6 +67,7 @@ pub(in crate::sim) async fn play(sim: &Sim, plan: &Plan, course: &Mutex<Course>)
     let scenario = &plan.combined.clone().unwrap_or_else(|| Scenario::new(Focus::Objects, plan.shape));
     sim.set_time_max(RUN_MAX);
     let run = Arc::new(Run::new(sim.control(), plan, scenario));
+    run.place_nodes();
     let _remote = if scenario.has(DataKind::Archive) { Some(form_remote(&run).await) } else { None };
     let mut driver = Driver {
         run: run.clone(),

@@ -28,7 +28,7 @@ pub(crate) use reach::{SeedReach, SweepReach};
 
 use super::{
     driver::Driver,
-    site::{CheckResult, Site},
+    site::{CheckResult, Run, Site},
 };
 use crate::sim::run::STILL_IN_A_MILLION;
 use futures_util::future::{join, try_join, try_join_all};
@@ -89,14 +89,35 @@ impl Site {
 
         let link = if knobs.is_on(Knob::DrawnNetwork) { self.run.plan.link.clone() } else { Link::default() };
         control.net().set_links(link.clone());
+        self.run.set_distance(&self.cluster.nodes(), &link);
+        link
+    }
+}
 
-        let distance = Duration::from_millis(knobs.get(Knob::DistanceMs).into());
+impl Run {
+    /// Moves the distant node away before the cluster forms, if the plan has no fault.
+    ///
+    /// A route that suddenly gets longer is a fault: a node takes its peer for silent, until two probes have measured the new
+    /// round trip. So only a plan with faults moves the node under load.
+    pub(super) fn place_nodes(&self) {
+        if self.scenario.swarm().is_some_and(|plan| plan.contract().is_faultless) {
+            let founders: Vec<u32> = (0..self.scenario.shape.nodes).collect();
+            self.set_distance(&founders, &Link::default());
+        }
+    }
+
+    /// Adds the knob's latency to the links between the distant node and the other `nodes`.
+    fn set_distance(&self, nodes: &[u32], link: &Link) {
+        let distance = Duration::from_millis(self.scenario.swarm.knobs.get(Knob::DistanceMs).into());
+        if distance.is_zero() {
+            return;
+        }
+
         // QUIC takes reordering for loss. On a long path that would also limit the bandwidth, to about 100 kB/s.
         let far = Link { latency_min: distance, latency_max: distance, ..link.clone() };
-        for other in self.all_but(&[DISTANT_NODE]).into_iter().filter(|_| !distance.is_zero()) {
-            control.net().set_link(DISTANT_NODE, other, far.clone());
-            control.net().set_link(other, DISTANT_NODE, far.clone());
+        for other in nodes.iter().filter(|node| **node != DISTANT_NODE) {
+            self.control.net().set_link(DISTANT_NODE, *other, far.clone());
+            self.control.net().set_link(*other, DISTANT_NODE, far.clone());
         }
-        link
     }
 }
