@@ -10,7 +10,13 @@ permissions:
 
 jobs:
   dist:
-    runs-on: ubuntu-24.04
+    # Each architecture builds on its own kind of machine, because the training can't run under an emulator.
+    strategy:
+      matrix:
+        include:
+          - { architecture: amd64, runner: ubuntu-24.04 }
+          - { architecture: arm64, runner: ubuntu-24.04-arm }
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 180
     # On a newer system, the binary would need a newer C library.
     container: rust:1.100-bookworm
@@ -36,6 +42,6 @@ jobs:
           xtask/packages/check-glibc "$RUNNER_TEMP/usr/bin/rondel"
       - uses: actions/upload-artifact@v4
         with:
-          name: rondel-${{ github.ref_name }}
+          name: rondel-${{ github.ref_name }}-${{ matrix.architecture }}
           path: target/dist/rondel_*
           if-no-files-found: error
