@@ -16,7 +16,10 @@ use parking_lot::RwLock;
 use rondel_proto::id::Position;
 use std::{
     ops::Range,
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    sync::atomic::{
+        AtomicBool,
+        Ordering::{Acquire, Relaxed, Release},
+    },
 };
 
 /// The metadata entry with a file's bitmap of lost ranges. Absent or 0 if it has none.
@@ -95,6 +98,7 @@ impl FileLoss {
 /// The lost ranges of an open store.
 pub(super) struct Gaps {
     files: RwLock<Vec<FileGaps>>,
+    /// Clearing it releases the loss markers and index doubts of a rebuild, which `is_any` and `list` acquire.
     any: AtomicBool,
 }
 
@@ -124,12 +128,12 @@ impl Gaps {
 
     /// Returns whether any range is lost.
     pub(super) fn is_any(&self) -> bool {
-        self.any.load(Relaxed)
+        self.any.load(Acquire)
     }
 
     /// Returns all lost ranges, in ring order.
     pub(super) fn list(&self) -> Vec<Gap> {
-        if !self.any.load(Relaxed) {
+        if !self.any.load(Acquire) {
             return Vec::new();
         }
         let files = self.files.read();
@@ -174,7 +178,7 @@ impl Gaps {
             loss.salvaged &= !gaps.loss.unsalvaged();
             *gaps = FileGaps { loss, losses: gaps.losses + 1 };
         }
-        self.any.store(is_any(&files), Relaxed);
+        self.any.store(is_any(&files), Release);
     }
 
     /// Returns the lost key ranges of a table between two positions, in order.
@@ -215,7 +219,7 @@ impl Gaps {
         if let Some(gaps) = files.get_mut(file) {
             gaps.loss = loss;
         }
-        self.any.store(is_any(&files), Relaxed);
+        self.any.store(is_any(&files), Release);
     }
 }
 
