@@ -18,7 +18,10 @@ use rondel_proto::{id::NodeId, message, wire};
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicI64, Ordering::Relaxed},
+        atomic::{
+            AtomicBool, AtomicI64,
+            Ordering::{Acquire, Relaxed, Release},
+        },
     },
     time::Duration,
 };
@@ -59,6 +62,7 @@ pub(crate) struct NodeTime {
     env: Env,
     keeper: Mutex<Timekeeper>,
     poll_interval_ms: u64,
+    /// Setting it releases the clock offsets of the poll, which a starting node acquires before it serves.
     has_heard_majority: AtomicBool,
     /// The least lag of steady time since the node started. An outage before that start can explain this much.
     outage_ms: AtomicI64,
@@ -102,7 +106,7 @@ impl NodeTime {
 
     /// Whether a poll has succeeded since the node started.
     pub(crate) fn has_heard_majority(&self) -> bool {
-        self.has_heard_majority.load(Relaxed)
+        self.has_heard_majority.load(Acquire)
     }
 
     /// Returns how far agreed time is ahead of steady time, or 0 while the node does not know.
@@ -119,7 +123,7 @@ impl NodeTime {
     }
 
     fn note_successful_poll(&self) {
-        self.has_heard_majority.store(true, Relaxed);
+        self.has_heard_majority.store(true, Release);
 
         // Clocks that have jumped back hide the lag.
         let lag_ms = self.unconfirmed_ms();
@@ -238,7 +242,7 @@ impl Node {
             samples.extend(reply);
             // A voter that is down must not delay what the others agree on.
             let range = self.time.update(|keeper| keeper.observe(&samples, sources.len()));
-            self.time.has_heard_majority.fetch_or(range.is_some_and(OffsetRange::is_narrow), Relaxed);
+            self.time.has_heard_majority.fetch_or(range.is_some_and(OffsetRange::is_narrow), Release);
         }
 
         let range = self.time.update(|keeper| keeper.finish_poll(&samples, sources.len(), interval_ms))?;
