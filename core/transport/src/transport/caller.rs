@@ -34,7 +34,7 @@ use rustls::pki_types::CertificateDer;
 use std::{
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering, fence},
     },
     time::{Duration, Instant},
 };
@@ -442,6 +442,8 @@ impl Caller {
         let cost = u32::try_from(bytes + REQUEST_COST_BYTES).unwrap_or(u32::MAX);
         let own = if control { &self.control_credit } else { &self.credit };
         own.acquire_many(cost).await.expect("never closed").forget();
+        // Pairs with the fence in `Progress::sample`: it sees this credit, or `note_use` sees sampling end.
+        fence(Ordering::SeqCst);
         self.progress.note_use();
         let mut credit = Credit { caller: self.clone(), cost, whole: false, control, long: None };
         if !control {

@@ -18,7 +18,7 @@ use std::{
     mem,
     sync::{
         Arc, Weak,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering, fence},
     },
     time::{Duration, Instant},
 };
@@ -320,6 +320,8 @@ impl Progress {
         // The second idle sample covers a reply that QUIC has taken and not sent yet.
         if !mem::replace(&mut state.was_busy, is_busy) && !is_busy {
             self.is_sampled.store(false, Ordering::SeqCst);
+            // Pairs with the fence in `Caller::take_credit`, whose requests are counted without a lock.
+            fence(Ordering::SeqCst);
             // A request that came since the check above has found the flag still set.
             return (self.has_requests)() && !self.is_sampled.swap(true, Ordering::SeqCst);
         }
