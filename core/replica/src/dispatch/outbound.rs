@@ -23,8 +23,12 @@ pub enum OutboundHeldError {
 
 impl Shared {
     pub fn check_outbound(&self) -> Result<(), OutboundHeldError> {
+        // The flag comes first: `come_home` clears it after the topology has the mark.
+        if self.lifecycle.is_away_from_home.load(Relaxed) {
+            return Err(OutboundHeldError::Undecided);
+        }
+
         match self.topology().and_then(|topology| topology.copy_mark()) {
-            _ if self.lifecycle.is_away_from_home.load(Relaxed) => Err(OutboundHeldError::Undecided),
             Some(CopyMark::Suspected) => Err(OutboundHeldError::Undecided),
             Some(CopyMark::Confirmed) => Err(OutboundHeldError::Copy),
             None => Ok(()),
