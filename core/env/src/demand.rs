@@ -32,8 +32,9 @@ impl Demand {
 
     /// Returns whether the recent request rate is high. The first call returns `true`.
     pub fn is_high(&self, now: Instant) -> bool {
-        let requests = self.requests.load(Relaxed);
         let mut looked = self.looked.lock();
+        // Under the lock, the count can't be lower than that of the last look.
+        let requests = self.requests.load(Relaxed);
         let since = |look: &Look| now.saturating_duration_since(look.at);
         if let Some(look) = looked.filter(|look| since(look) < LOOK_EVERY) {
             return look.is_high;
