@@ -24,27 +24,33 @@ def run(name: str, job: Callable[[], None]) -> bool:
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir(parents=True)
 
-    as_root = [] if os.geteuid() == 0 else ["--user", "--map-root-user"]
-    unshare = ["unshare", *as_root, "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
-    # The caller's variables could configure the nodes, or name a proxy or a profile.
-    variables = {
-        key: os.environ[key] for key in ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH") if key in os.environ
-    }
-    result = subprocess.run(
-        [*unshare, sys.executable, "-Bum", __name__],
-        input=pickle.dumps(job),
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        cwd=directory,
-        env={**variables, "HOME": str(directory)},
-    )
-
+    result = run_in(directory, job, subprocess.PIPE)
     print(result.stdout.decode(errors="replace"), end="", flush=True)
     if result.returncode == 0:
         shutil.rmtree(directory)
     else:
         print(f"the logs and data of {name} are in {directory}", flush=True)
     return result.returncode == 0
+
+
+def run_in(
+    directory: Path, job: Callable[[], None], output: int | None = None
+) -> subprocess.CompletedProcess[bytes]:
+    """Runs a picklable job in a directory. By default, its output appears at once."""
+    as_root = [] if os.geteuid() == 0 else ["--user", "--map-root-user"]
+    unshare = ["unshare", *as_root, "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
+    # The caller's variables could configure the nodes, or name a proxy or a profile.
+    variables = {
+        key: os.environ[key] for key in ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH") if key in os.environ
+    }
+    return subprocess.run(
+        ["setpriv", "--pdeathsig=KILL", *unshare, sys.executable, "-Bum", __name__],
+        input=pickle.dumps(job),
+        stdout=output,
+        stderr=subprocess.STDOUT,
+        cwd=directory,
+        env={**variables, "HOME": str(directory)},
+    )
 
 
 def _run_inside() -> None:
