@@ -39,13 +39,18 @@ CONSISTENT = BucketType("consistent")
 
 
 class Cluster(Members):
-    """Changes of `program` and `settings` apply when a node next starts."""
+    """Changes of `program`, `settings` and `launchers` apply when a node next starts."""
+
+    COMMAND_TIMEOUT_S = WAIT_MAX_S
 
     def __init__(self, network: Network, program: Path) -> None:
         super().__init__(network)
         self.program = program
         self.settings: dict[int, dict[str, str]] = {}
-        self._variables: dict[int, list[str]] = {host: [] for host in self.hosts}
+        #: The words before a node's command. They must end by executing it.
+        self.launchers: dict[int, list[str]] = {host: [] for host in self.hosts}
+        #: Each node's preloaded libraries, with the variable that controls each.
+        self._libraries: dict[int, dict[str, str]] = {host: {} for host in self.hosts}
 
         for host in self.hosts:
             self.settings[host] = {
@@ -69,7 +74,9 @@ class Cluster(Members):
 
     def start(self, host: int, *flags: str) -> None:
         settings = [f"--set={key}={value}" for key, value in self.settings[host].items()]
-        command = ["env", *self._variables[host], str(self.program), "start", *settings, *flags]
+        libraries = self._libraries[host]
+        variables = [f"LD_PRELOAD={':'.join(libraries)}", *libraries.values()]
+        command = [*self.launchers[host], "env", *variables, str(self.program), "start", *settings, *flags]
         self._processes[host] = self.network.spawn(host, command)
 
     def add(self, host: int) -> None:
@@ -88,9 +95,9 @@ class Cluster(Members):
         assert self._processes.pop(host).wait(WAIT_MAX_S) == 0
         self.hosts = [other for other in self.hosts if other != host]
 
-    def administer(self, *words: str) -> str:
+    def administer(self, *words: str, host: int = 1) -> str:
         """Runs a command that must succeed, and returns its output."""
-        done = self._command(1, *words)
+        done = self._command(host, *words)
         assert done.returncode == 0, f"rondel {' '.join(words)}: {done.stderr}"
         return done.stdout
 
@@ -157,10 +164,10 @@ class Cluster(Members):
         if not library.exists():
             source = Path(__file__).with_name(f"{name}.c")
             subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source], check=True)
-        self._variables[host] = [f"LD_PRELOAD={library}", variable]
+        self._libraries[host][str(library)] = variable
 
     def _command(self, host: int, *words: str) -> subprocess.CompletedProcess[str]:
         admin = f"--admin={self.network.addresses[host]}:{PORTS['admin']}"
         return subprocess.run(
-            [self.program, *words, admin], capture_output=True, text=True, timeout=WAIT_MAX_S
+            [self.program, *words, admin], capture_output=True, text=True, timeout=self.COMMAND_TIMEOUT_S
         )
