@@ -1,5 +1,6 @@
-"""Four nodes with all client listeners. A key has three replicas, so one node forwards its puts."""
+"""Nodes with all client listeners. A key has three replicas, so a fourth node forwards its puts."""
 
+from collections.abc import Sequence
 from pathlib import Path
 
 from ..cluster import PORTS, Cluster
@@ -12,8 +13,8 @@ USER = "histories"
 
 
 class FullCluster(Cluster):
-    def __init__(self, program: Path) -> None:
-        super().__init__(Network(hosts=(1, 2, 3, 4)), program)
+    def __init__(self, program: Path, hosts: Sequence[int] = (1, 2, 3, 4)) -> None:
+        super().__init__(Network(hosts), program)
         for settings in self.settings.values():
             settings |= {f"listen.{name}": f"0.0.0.0:{port}" for name, port in LISTENERS.items()}
             settings |= {"node.workers": "1", "node.lanes": "1"}

@@ -80,31 +80,36 @@ class AwsCalls:
             for api in routes
             for route, addresses in routes[api].items()
         }
-        self._create_bucket_and_table()
+        create_bucket_and_table(
+            self._clients["s3", "direct"], self._clients["dynamodb", "direct"], self.errors
+        )
 
     async def call(self, command: Command) -> Any:
         client = random.choice(self._clients[command.store, command.route])
         return await asyncio.to_thread(_call_s3 if command.store == "s3" else _call_dynamodb, client, command)
 
-    def _create_bucket_and_table(self) -> None:
-        self._clients["s3", "direct"][0].create_bucket(Bucket=BUCKET)
-        self._clients["dynamodb", "direct"][0].create_table(
-            TableName=BUCKET,
-            BillingMode="PAY_PER_REQUEST",
-            KeySchema=[{"AttributeName": "id", "KeyType": "HASH"}],
-            AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}],
-        )
-        wait_until("all nodes serve the bucket and the table", self._is_served)
 
-    def _is_served(self) -> bool:
+def create_bucket_and_table(s3: list[Any], dynamodb: list[Any], errors: tuple[type[Exception], ...]) -> None:
+    """Returns once the nodes of all these boto3 clients serve both."""
+    s3[0].create_bucket(Bucket=BUCKET)
+    dynamodb[0].create_table(
+        TableName=BUCKET,
+        BillingMode="PAY_PER_REQUEST",
+        KeySchema=[{"AttributeName": "id", "KeyType": "HASH"}],
+        AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}],
+    )
+
+    def is_served() -> bool:
         try:
-            for client in self._clients["s3", "direct"]:
+            for client in s3:
                 client.head_bucket(Bucket=BUCKET)
-            for client in self._clients["dynamodb", "direct"]:
+            for client in dynamodb:
                 client.get_item(TableName=BUCKET, Key={"id": {"S": "absent"}})
-        except self.errors:
+        except errors:
             return False
         return True
+
+    wait_until("all nodes serve the bucket and the table", is_served)
 
 
 def _call_s3(client: Any, command: Command) -> Any:
