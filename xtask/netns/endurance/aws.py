@@ -2,11 +2,12 @@
 
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Any
 
 import boto3
 from botocore.config import Config
+from botocore.exceptions import ClientError
 
 from ..histories.python_driver import create_bucket_and_table
 from ..histories.stores import BUCKET
@@ -56,8 +57,13 @@ class S3(AwsClient):
     size = 4096
 
     def get(self, key: str) -> tuple[int, bool]:
-        with self.node() as s3, suppress(s3.exceptions.NoSuchKey):
-            return version_of(key, s3.get_object(**self.at(key))["Body"].read(), self.size), True
+        with self.node() as s3:
+            try:
+                return version_of(key, s3.get_object(**self.at(key))["Body"].read(), self.size), True
+            except ClientError as error:
+                # Threads can race to create `s3.exceptions.NoSuchKey`, and get different classes.
+                if error.response["Error"]["Code"] != "NoSuchKey":
+                    raise
         return ABSENT, False
 
     def put(self, key: str, version: int, context: bool) -> None:
