@@ -30,7 +30,7 @@ class Event(NamedTuple):
     play: Callable[[Scene], None]
     must: str | None = None
     may: Sequence[str] = ()
-    #: Node 1 takes the operator's commands.
+    #: Empty if it concerns all nodes. Node 1 takes the operator's commands.
     victims: Sequence[int] = MEMBERS[1:]
     #: The other nodes that its alerts may name.
     witnesses: Sequence[int] = ()
@@ -136,9 +136,9 @@ EVENTS = {
     "lost-disk": Event(
         lose_disk, must="RondelNodeDoesNotServe", may=["RondelSlotsUnfilled", "RondelDataMissing"], work_s=360
     ),
-    "power-loss": Event(lose_power, must="RondelNoNodeServes"),
-    "rolling-restart": Event(restart_in_turn, work_s=60),
+    "power-loss": Event(lose_power, must="RondelNoNodeServes", victims=()),
+    "rolling-restart": Event(restart_in_turn, victims=(), work_s=60),
     "join-and-leave": Event(join_and_leave, victims=[SPARE], work_s=600),
     "full-merge": Event(merge, work_s=120),
-    "repair": Event(repair, work_s=60),
+    "repair": Event(repair, victims=(), work_s=60),
 }

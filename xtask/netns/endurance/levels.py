@@ -87,7 +87,7 @@ def compare(early: Level, between: list[Level], late: Level, report: Report) -> 
 
 def check_data_size(cluster: LimitedCluster, must_exceed_memory: bool, report: Report) -> None:
     # Unlike the size of the directory, this leaves out the dead part of the write-ahead log.
-    metrics = ("rondel_core_store_file_bytes", "rondel_core_store_live_value_bytes")
+    metrics = [f"rondel_core_store_{part}_bytes" for part in ("file", "live_value", "backlog")]
     sizes = [sum(cluster.metric(host, name) for name in metrics) for host in MEMBERS]
     sizes_mib = [round(size / MIB) for size in sizes]
     report.say(f"the nodes store {sizes_mib} MiB, and each has {MEMORY_LIMIT_BYTES // MIB} MiB of memory")

@@ -63,11 +63,12 @@ class Period:
 
     latencies_s: defaultdict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
     failed: Counter[str] = field(default_factory=Counter)
+    first_error: str = ""
 
     def __str__(self) -> str:
         latencies_s = list(itertools.chain(*self.latencies_s.values()))
         failed = self.failed.total()
-        details = f" {dict(self.failed)}" if failed else ""
+        details = f" {dict(self.failed)}, first with {self.first_error:.200}" if failed else ""
         slowest_s = max(latencies_s, default=0)
         return f"{failed} of {len(latencies_s) + failed} requests failed{details}, slowest {slowest_s:.2f} s"
 
@@ -146,6 +147,7 @@ class Load:
         except REQUEST_ERRORS as error:
             with self._lock, Path("failed-requests.log").open("a") as log:
                 self._period.failed[name] += 1
+                self._period.first_error = self._period.first_error or repr(error)
                 print(time.strftime("%H:%M:%S", time.gmtime()), name, repr(error), file=log)
             time.sleep(BACKOFF_S)
             raise

@@ -129,8 +129,10 @@ class Feed(LastWriteWins):
             self._stop.clear()
 
         self.read(key)
-        with self._report.checking("copy of the feed"):
+        try:
             self.ledger[key].check(self._copy[key])
+        except AssertionError as error:
+            raise AssertionError(f"the consumer's copy is wrong: {error}") from None
 
     def _follow(self) -> None:
         while not self._stop.wait(BACKOFF_S):

@@ -15,7 +15,7 @@ from . import aws, crdts, levels, objects, registers
 from .alerts import Alerts
 from .backups import Backups
 from .cgroups import Cgroup
-from .cluster import LimitedCluster
+from .cluster import MEMBERS, LimitedCluster
 from .events import EVENTS, Scene
 from .load import Load
 from .report import Report
@@ -140,7 +140,7 @@ class Run:
 
     def _play_event(self, name: str) -> None:
         event = EVENTS[name]
-        victim = self._random.choice(event.victims)
+        victim = self._random.choice(event.victims or MEMBERS)
         expected = [event.expected(alert, victim) for alert in (event.must, *event.may) if alert]
 
         def hold() -> None:
@@ -156,8 +156,9 @@ class Run:
         self._in_event.clear()
 
         self._played[name] += 1
+        title = f"{name} of node{victim}" if event.victims else name
         self._report.say(
-            f"{name}, node{victim}: {time.monotonic() - began_at:.0f} s; "
+            f"{title}: {time.monotonic() - began_at:.0f} s; "
             f"alerts: {', '.join(map(str, fired)) or 'none'}; {self._load.take_period()}"
         )
 
