@@ -45,18 +45,43 @@ pub(super) fn train(profdata: &Path, static_target: Option<&str>, base_port: u16
 
 /// Builds the binary that `profile` guides.
 pub(super) fn build(static_target: Option<&str>, profile: &[u8]) -> anyhow::Result<Program> {
-    // LLVM only warns about a file that it can't read, and then builds without a profile.
-    ensure!(profile.starts_with(PROFILE_MAGIC), "the file is no profile: pass the `.profdata` of a release");
+    check_profile(profile)?;
 
     // The name follows from the content, so cargo reuses exactly the crates that were built with this profile.
     let mut hasher = DefaultHasher::new();
     hasher.write(profile);
-    let path = target_dir()?.join(format!("pgo-{:016x}.profdata", hasher.finish()));
+    let directory = target_dir()?;
+    let path = directory.join(format!("pgo-{:016x}.profdata", hasher.finish()));
     if fs::read(&path).ok().as_deref() != Some(profile) {
+        fs::create_dir_all(&directory).with_context(|| format!("cannot make {}", directory.display()))?;
         fs::write(&path, profile).with_context(|| format!("cannot write {}", path.display()))?;
     }
 
     Program::build(static_target, Some(&format!("-Cprofile-use={}", path.display())))
+}
+
+/// Fails unless rustc can read the profile. In a build, it would only warn, and go on without one.
+fn check_profile(profile: &[u8]) -> anyhow::Result<()> {
+    ensure!(profile.starts_with(PROFILE_MAGIC), "the file is no profile: pass the `.profdata` of a release");
+
+    let work = tempfile::tempdir()?;
+    let path = work.path().join("profile");
+    let source = work.path().join("probe.rs");
+    fs::write(&path, profile)?;
+    fs::write(&source, "#[inline(never)] pub fn probe() {}")?;
+
+    let mut compile = rustc_command()?;
+    compile.args(["-O", "--crate-type=lib", "--emit=obj", "--out-dir"]).args([work.path(), &source]);
+    compile.arg(format!("-Cprofile-use={}", path.display()));
+    let output = compile.output().context("cannot start `rustc`")?;
+
+    let complaint = String::from_utf8_lossy(&output.stderr);
+    ensure!(
+        output.status.success() && complaint.is_empty(),
+        "the profile is damaged, or is from a newer toolchain: {}",
+        complaint.lines().next().unwrap_or_default()
+    );
+    Ok(())
 }
 
 /// Finds `llvm-profdata` in the toolchain or on the `PATH`. The format of raw profiles changes with LLVM's major version.
@@ -74,8 +99,13 @@ fn find_profdata() -> anyhow::Result<PathBuf> {
 }
 
 pub(super) fn rustc(arguments: &[&str]) -> anyhow::Result<String> {
-    let program = env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
-    answer(Command::new(program).args(arguments).current_dir(root()?))
+    answer(rustc_command()?.args(arguments))
+}
+
+fn rustc_command() -> anyhow::Result<Command> {
+    let mut command = Command::new(env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()));
+    command.current_dir(root()?);
+    Ok(command)
 }
 
 fn llvm_major(version: &str) -> Option<u32> {
@@ -91,6 +121,12 @@ mod tests {
     fn a_file_that_is_no_profile_is_refused_before_the_build() {
         let error = build(None, b"\x1f\x8b an archive").err().unwrap();
         assert!(error.to_string().contains("no profile"), "{error}");
+    }
+
+    #[test]
+    fn a_truncated_profile_is_refused() {
+        let error = check_profile(PROFILE_MAGIC).unwrap_err();
+        assert!(error.to_string().contains("damaged"), "{error}");
     }
 
     #[test]
