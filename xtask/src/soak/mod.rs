@@ -19,7 +19,7 @@ use xtask::cargo::{cargo, root};
 /// What to do with the soak. Without options, it starts or resumes.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Move the soak to this commit. Steps that have never passed run first, and then the others again
+    /// Move the soak to this commit, and repeat the steps that have failed. Those that have passed stand
     #[arg(long, value_name = "REV")]
     commit: Option<String>,
     /// Forget all results, and begin on HEAD or on --commit

@@ -69,14 +69,14 @@ impl SoakRecord {
         self.begun = None;
     }
 
-    /// Records that a step needs the internet, unless it has a result on this commit.
+    /// Records that a step needs the internet, unless it has a result.
     pub(super) fn skip_offline(&mut self, step: &str) {
         if self.verdict(step).is_none() {
             self.set(step, Verdict::NeedsInternet);
         }
     }
 
-    /// Returns the steps to run, with those last that have passed on an earlier commit.
+    /// Returns the steps to run.
     ///
     /// A step that has failed on this commit runs only if `only` selects it. An unasked retry could hide a rare fault.
     pub(super) fn due(&self, only: Option<&str>) -> Vec<String> {
@@ -85,15 +85,10 @@ impl SoakRecord {
             Some(Verdict::Failed) => only.is_some(),
             Some(Verdict::NeedsInternet) | None => true,
         };
-        let has_passed =
-            |step: &&str| self.results.get(*step).is_some_and(|last| last.verdict == Verdict::Passed);
-
-        let selected = self.selected(only.unwrap_or_default());
-        let (again, first): (Vec<&str>, Vec<&str>) = selected.filter(is_due).partition(has_passed);
-        first.into_iter().chain(again).map(str::to_owned).collect()
+        self.selected(only.unwrap_or_default()).filter(is_due).map(str::to_owned).collect()
     }
 
-    /// Fails unless each step that begins with `prefix` has passed on the commit, or needs the internet.
+    /// Fails unless each step that begins with `prefix` has passed, or needs the internet.
     pub(super) fn check_complete(&self, prefix: &str) -> anyhow::Result<()> {
         let failed = self.with_verdict(prefix, Some(Verdict::Failed));
         let remaining = self.with_verdict(prefix, None);
@@ -130,15 +125,16 @@ impl SoakRecord {
 
         let again = if last.commit == self.commit { "" } else { "to do; " };
         match last.verdict {
-            Verdict::Passed => format!("{again}passed on {}", short(&last.commit)),
+            Verdict::Passed => format!("passed on {}", short(&last.commit)),
             Verdict::Failed => format!("{again}FAILED on {}", short(&last.commit)),
             Verdict::NeedsInternet => "not run: it needs the internet, and --online".to_owned(),
         }
     }
 
-    /// Returns the step's result on the soak's commit.
+    /// Returns the step's result. A pass stands on later commits, or each fix would cost another whole soak.
     fn verdict(&self, step: &str) -> Option<Verdict> {
-        self.results.get(step).filter(|last| last.commit == self.commit).map(|last| last.verdict)
+        let stands = |last: &&StepResult| last.verdict == Verdict::Passed || last.commit == self.commit;
+        self.results.get(step).filter(stands).map(|last| last.verdict)
     }
 
     fn with_verdict<'a>(&'a self, prefix: &'a str, verdict: Option<Verdict>) -> Vec<&'a str> {
@@ -180,14 +176,14 @@ mod tests {
     }
 
     #[test]
-    fn a_result_of_an_earlier_commit_is_shown_and_does_not_count() {
-        let mut record = record();
-        record.check_complete("good").unwrap();
+    fn a_new_commit_repeats_the_failed_steps_and_keeps_the_passed_ones() {
+        let record = SoakRecord { commit: "two".into(), ..record() };
 
-        record.commit = "two".into();
-        assert_eq!(record.due(None), ["bad", "online", "new", "good"]);
-        assert!(record.table("good", false).ends_with(" to do; passed on one\n"));
-        assert!(record.check_complete("good").is_err());
+        assert_eq!(record.due(None), ["bad", "online", "new"]);
+        assert!(record.table("good", false).ends_with(" passed on one\n"));
+        assert!(record.table("bad", false).ends_with(" to do; FAILED on one\n"));
+        record.check_complete("good").unwrap();
+        assert!(record.check_complete("bad").is_err());
     }
 
     #[test]

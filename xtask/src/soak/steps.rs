@@ -1,4 +1,4 @@
-//! The steps of the soak, quick ones first.
+//! The steps of the soak, those first that find the most faults.
 
 use crate::{
     forward::{bench_command, own_command},
@@ -9,15 +9,15 @@ use crate::{
 use std::{path::PathBuf, process::Command};
 use xtask::cargo::{cargo, root, target_dir};
 
-/// Single seeds of one soak. After a clean soak, CI's first seed advances by as many.
-const SINGLE_SEEDS: u64 = 1_000;
+/// How far CI's first seed advances after a clean soak. It exceeds every sweep, so no soak repeats a seed of another.
+const SEED_STRIDE: u64 = 10_000;
 
 /// The sweeps, each as its kind, its number of seeds, and the seeds of one step. A step takes a few minutes.
 const SWEEPS: [(Kind, u64, u64); 7] = [
-    (Kind::Single, SINGLE_SEEDS, 100),
+    (Kind::Combined, 5_000, 100),
+    (Kind::Single, 1_000, 100),
     (Kind::Pairs, 408, 68),
     (Kind::Links, 100, 20),
-    (Kind::Combined, 1_000, 100),
     (Kind::Strong, 500, 100),
     (Kind::Vnodes, 300, 100),
     (Kind::Automation, 300, 100),
@@ -49,8 +49,9 @@ pub(super) struct StepSettings {
 
 /// Every step, in the order of a run.
 pub(super) fn all(settings: &StepSettings) -> anyhow::Result<Vec<Step>> {
+    let seeds = seed_steps(settings)?.into_iter().map(Step::in_background);
     let computing = computing_steps(settings)?.into_iter().map(Step::in_background);
-    Ok(computing.chain(cluster_steps()?).collect())
+    Ok(seeds.chain(cluster_steps()?).chain(computing).collect())
 }
 
 pub(super) fn names() -> anyhow::Result<Vec<String>> {
@@ -69,7 +70,7 @@ pub(super) fn needing_the_internet() -> Vec<&'static str> {
 
 /// The first seed of each sweep. It follows the seeds of the last clean soak, among which CI has its own.
 pub(super) fn first_seed() -> anyhow::Result<u64> {
-    Ok(seeds::first()? + SINGLE_SEEDS)
+    Ok(seeds::first()? + SEED_STRIDE)
 }
 
 /// The steps whose results do not depend on real time, so that they can run at the lowest priority.
@@ -80,7 +81,7 @@ fn computing_steps(settings: &StepSettings) -> anyhow::Result<Vec<Step>> {
     schema_upgrades.env("ROLLS", SCHEMA_UPGRADE_SEEDS);
     let starved_nodes = tests(&["--test=core_scenarios", "--", "--ignored", "--nocapture", "overload::"])?;
 
-    let mut steps = vec![
+    Ok(vec![
         Step::new("deny", deny(&["bans", "licenses", "sources"])?),
         Step::new("deny-advisories", deny(&["advisories"])?),
         Step::new("bench-tests", bench_tests).expecting(TestCount::AtLeastOne),
@@ -96,20 +97,24 @@ fn computing_steps(settings: &StepSettings) -> anyhow::Result<Vec<Step>> {
         Step::new("starved-nodes", starved_nodes).expecting(TestCount::Exactly(1)),
         Step::new("minimum-rust", check_with_minimum_rust(settings)?),
         Step::new("mutants", own_command("mutants")?),
-    ];
+    ])
+}
 
+/// The sweeps of the simulator. They run at the lowest priority too.
+fn seed_steps(settings: &StepSettings) -> anyhow::Result<Vec<Step>> {
     let first_seed = first_seed()?;
+    let mut steps = Vec::new();
+    for scripts in SCRIPTS {
+        let mut sweep = optimized_sim(&Kind::Combined.sweep(first_seed..first_seed + SCRIPT_SEEDS))?;
+        sweep.args(["--actions", scripts, "--keep"]).arg(&settings.schedules);
+        steps.push(Step::new(format!("seeds-script-{}", scripts.replace(',', "-")), sweep));
+    }
     for (kind, seeds, per_step) in SWEEPS {
         for start in (0..seeds / per_step).map(|index| first_seed + index * per_step) {
             let mut sweep = optimized_sim(&kind.sweep(start..start + per_step))?;
             sweep.arg("--keep").arg(&settings.schedules);
             steps.push(Step::new(format!("seeds-{}-{start}", kind.name()), sweep));
         }
-    }
-    for scripts in SCRIPTS {
-        let mut sweep = optimized_sim(&Kind::Combined.sweep(first_seed..first_seed + SCRIPT_SEEDS))?;
-        sweep.args(["--actions", scripts, "--keep"]).arg(&settings.schedules);
-        steps.push(Step::new(format!("seeds-script-{}", scripts.replace(',', "-")), sweep));
     }
     Ok(steps)
 }
@@ -129,22 +134,21 @@ fn cluster_steps() -> anyhow::Result<Vec<Step>> {
         command.env("RUSTC_WRAPPER", "nice");
         Step::new(name, command)
     };
-    let mut steps = Vec::new();
-    for test in NETNS_TESTS {
-        steps.push(step(&format!("netns-{test}"), netns(&[test])?));
-    }
-    steps.extend([
-        step("outside", own_command("outside")?),
-        step("elastic", bench_command("elastic")?),
+    let mut steps = vec![
+        step("histories", histories),
         step("upgrade", upgrade),
         // The step before has built the earlier release.
         step("upgrade-cut-link", netns(&["upgrade", "--from", PREVIOUS_RELEASE])?),
+        step("elastic", bench_command("elastic")?),
         step("linearizability", bench_command("linearizability")?),
         step("transactions", transactions),
         step("entities", entities),
-        step("histories", histories),
         step("links", bench_command("links")?),
-    ]);
+        step("outside", own_command("outside")?),
+    ];
+    for test in NETNS_TESTS {
+        steps.push(step(&format!("netns-{test}"), netns(&[test])?));
+    }
     Ok(steps)
 }
 
@@ -197,6 +201,6 @@ mod tests {
     fn steps_have_distinct_names_and_cover_every_seed() {
         let names = names().unwrap();
         assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), names.len());
-        assert!(SWEEPS.iter().all(|(_, seeds, per_step)| seeds % per_step == 0));
+        assert!(SWEEPS.iter().all(|(_, seeds, per_step)| seeds % per_step == 0 && *seeds <= SEED_STRIDE));
     }
 }
