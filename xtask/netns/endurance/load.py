@@ -24,6 +24,8 @@ from .report import Report
 REQUEST_ERRORS = (rondel.RondelError, BotoCoreError, ClientError)
 #: The pause after a failed request. It also bounds the ledger's writes in doubt, to one a second per client.
 BACKOFF_S = 1.0
+#: Requests that take longer are logged, like those that fail.
+SLOW_S = 1.0
 
 
 class Client(ABC):
@@ -145,16 +147,19 @@ class Load:
         try:
             result = call()
         except REQUEST_ERRORS as error:
-            with self._lock, Path("failed-requests.log").open("a") as log:
+            with self._lock:
                 self._period.failed[name] += 1
                 self._period.first_error = self._period.first_error or repr(error)
-                print(time.strftime("%H:%M:%S", time.gmtime()), name, repr(error), file=log)
+                _log(f"{name} failed after {time.monotonic() - began_at:.1f} s: {error!r}")
             time.sleep(BACKOFF_S)
             raise
 
+        latency_s = time.monotonic() - began_at
         with self._lock:
             self._succeeded.add(name)
-            self._period.latencies_s[name].append(time.monotonic() - began_at)
+            self._period.latencies_s[name].append(latency_s)
+            if latency_s > SLOW_S:
+                _log(f"{name} took {latency_s:.1f} s")
         return result
 
     @contextmanager
@@ -163,3 +168,8 @@ class Load:
             yield
         except (AssertionError, rondel.DecodeError, rondel.SiblingsError) as error:
             self._report.fail(f"ledger of {client.name}", f"{key}: {error}")
+
+
+def _log(text: str) -> None:
+    with Path("requests.log").open("a") as log:
+        print(time.strftime("%H:%M:%S", time.gmtime()), text, file=log)
