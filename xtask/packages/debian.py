@@ -131,6 +131,7 @@ def _install(systems: list[System]) -> None:
         assert system.node_pid() == 0
         system.run(f"rondel config check --config {CONFIGURATION}")
         system.run("test -f /usr/share/man/man1/rondel-kv-get.1.gz")
+        system.run("test -f /usr/share/rondel/prometheus/alerts.yml")
         assert "Usage: rondel kv get" in system.run("rondel help kv get")
 
 

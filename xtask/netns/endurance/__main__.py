@@ -37,7 +37,7 @@ def main() -> int:
     if options.package:
         subprocess.run(["dpkg-deb", "-x", options.package, directory / "package"], check=True)
         program = directory / "package/usr/bin/rondel"
-        rules = next((directory / "package").rglob("alerts.yml"), rules)
+        rules = directory / "package/usr/share/rondel/prometheus/alerts.yml"
 
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda *_: sys.exit(f"interrupted; the logs and data are in {directory}"))

@@ -11,13 +11,16 @@ use std::{
 use xtask::cargo::{root, run as show_and_run};
 
 /// Files of the repository that are installed as they are.
-const COPIES: [(&str, &str); 7] = [
+const COPIES: [(&str, &str); 10] = [
     ("deploy/systemd/rondel.toml", "etc/rondel/rondel.toml"),
     ("deploy/systemd/rondel.service", "usr/lib/systemd/system/rondel.service"),
     ("deploy/systemd/rondel.sysusers.conf", "usr/lib/sysusers.d/rondel.conf"),
     ("deploy/systemd/rondel.sysctl.conf", "usr/lib/sysctl.d/10-rondel.conf"),
     ("deploy/debian/needrestart.conf", "etc/needrestart/conf.d/rondel.conf"),
     ("deploy/debian/lintian-overrides", "usr/share/lintian/overrides/rondel"),
+    ("deploy/prometheus/alerts.yml", "usr/share/rondel/prometheus/alerts.yml"),
+    ("deploy/prometheus/prometheus.yml", "usr/share/rondel/prometheus/prometheus.yml"),
+    ("deploy/grafana/rondel.json", "usr/share/rondel/grafana/rondel.json"),
     ("CHANGELOG.md", "usr/share/doc/rondel/changelog"),
 ];
 /// Where each shell looks for completions.
