@@ -218,8 +218,11 @@ impl Coordinator {
             let pause_max = backoff.next_pause();
             let is_futile = !may_retry(&error) || self.suspects_crash || self.has_lost_key();
             let is_last = is_futile || env.now() + pause_max >= self.give_up_at;
-            // A retry does not wait for a record that has just been unavailable.
-            self.abort(is_last || !matches!(error, TransactionError::Register(_))).await;
+            // A retry does not wait for a record that has just been unavailable. Any other is deleted, or a late prepare
+            // would lock its key until the record expires.
+            let lacks_record =
+                matches!(error, TransactionError::Register(_)) && part == UnavailablePart::Record;
+            self.abort(is_last || !lacks_record).await;
             if is_last {
                 return Err(self.report(error, part));
             }

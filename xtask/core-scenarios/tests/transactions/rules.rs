@@ -30,6 +30,21 @@ fn a_late_prepare_is_not_applied() {
 }
 
 #[test]
+fn a_late_prepare_does_not_lock_its_key_until_the_record_expires() {
+    run_enabled(async |bank| {
+        let late = bank.node.breakpoint(Stage::Prepare, "b", Interruption::DeliverLate);
+        bank.transfer("a", "b", 1).commit().await.unwrap();
+
+        drop(late);
+        bank.wait(ROUND_TRIP).await;
+        let began = bank.cluster.control().elapsed();
+        bank.add("b", 1).await;
+        assert!(bank.cluster.control().elapsed() - began < SECOND);
+        assert_eq!(bank.balances().await, [9, 12]);
+    });
+}
+
+#[test]
 fn an_expired_attempt_does_not_commit() {
     run_enabled(async |bank| assert_commits_whole_after_expiry(bank, None).await);
 }
