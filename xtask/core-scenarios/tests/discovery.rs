@@ -197,7 +197,15 @@ fn many_random_starts() {
 
 #[test]
 fn an_emptied_founder_waits_for_its_peers_and_is_ready_only_with_its_data() {
-    run(1, 3, 3, async |cluster, _| {
+    // With some seeds, the node has its data before the test can ask.
+    let unfilled_runs = (1..=6).filter(|seed| restart_emptied_founder(*seed)).count();
+    assert_ne!(unfilled_runs, 0);
+}
+
+/// Returns whether the node has served before it had its data.
+fn restart_emptied_founder(seed: u64) -> bool {
+    let mut is_unfilled = false;
+    run(seed, 3, 3, async |cluster, _| {
         start_all(cluster, 0..3).await;
         cluster.node(0).await.registers().set("key", &Flag {}).await.unwrap();
         (0..3).for_each(|node| cluster.kill(node));
@@ -211,13 +219,16 @@ fn an_emptied_founder_waits_for_its_peers_and_is_ready_only_with_its_data() {
         cluster.node(1).await.operator().confirm_voters().await.unwrap();
         let node = cluster.node(0).await;
         node.serving().await.unwrap();
-        node.readiness().await.unwrap_err();
+        let readiness = node.readiness().await;
+        is_unfilled = node.operator().replica_health().degraded > 0;
+        assert!(!is_unfilled || readiness.is_err(), "seed {seed}");
 
         until_ready(cluster, 0..1).await;
         assert_eq!(node.operator().replica_health().degraded, 0);
         cluster.stop(1).await;
         assert!(node.registers::<Flag>().get("key").await.unwrap().is_some());
     });
+    is_unfilled
 }
 
 #[test]
