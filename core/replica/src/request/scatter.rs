@@ -155,10 +155,9 @@ impl Scatter<'_> {
         loop {
             let plans = self.plan(&gathered.topology, &state).await;
             match plans.iter().find_map(|plan| plan.uncovered.first()) {
-                Some((partition, failure))
+                Some((_, failure))
                     if failure.code == FailureCode::NotReady && env.now() < state.passes_by =>
                 {
-                    tracing::debug!(partition, %failure, "a query waits for the owners of a partition");
                     state.unfit.clear();
                     env.sleep(LOOK_AGAIN).await;
                 }
