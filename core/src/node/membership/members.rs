@@ -218,16 +218,15 @@ impl Operator<'_> {
     pub async fn plan(self) -> Result<PlanView, ChangeError> {
         let node = self.0;
         let id = ChangeId(node.shared.env.random_u128());
-        let state = node.consensus.driver.state();
-        let plan = if state.topology.members.len() * state.topology.bits.count() <= PLANNED_INLINE_MAX
-            && state.ring_changes().is_empty()
-        {
-            planning::plan(&state, id)
-        } else {
-            let state = state.clone();
-            let planned = node.shared.env.block(move || planning::plan(&state, id)).await;
-            planned.map_err(|_| ChangeError::Undecided("the node stopped while it planned".into()))?
-        };
+        let mut state = node.consensus.driver.state();
+        let mut plan = self.compute_plan(&state, id).await?;
+        // Another member may just have staged a change.
+        if matches!(plan, Err(planning::PlanError::Nothing)) {
+            node.confirm_state().await?;
+            state = node.consensus.driver.state();
+            plan = self.compute_plan(&state, id).await?;
+        }
+
         let plan = match plan {
             // A script that plans and commits after a join must not fail if the cluster was quicker.
             Err(planning::PlanError::Nothing) if node.rebalances => {
@@ -237,6 +236,21 @@ impl Operator<'_> {
         };
         node.propose(id, vec![Change::PutPlan(plan.clone()).into()]).await?;
         Ok(node.view_of(&state, &plan).await)
+    }
+
+    async fn compute_plan(
+        self,
+        state: &Arc<DecidedState>,
+        id: ChangeId,
+    ) -> Result<Result<Plan, planning::PlanError>, ChangeError> {
+        let size = state.topology.members.len() * state.topology.bits.count();
+        if size <= PLANNED_INLINE_MAX && state.ring_changes().is_empty() {
+            return Ok(planning::plan(state, id));
+        }
+
+        let state = state.clone();
+        let planned = self.0.shared.env.block(move || planning::plan(&state, id)).await;
+        planned.map_err(|_| ChangeError::Undecided("the node stopped while it planned".into()))
     }
 
     /// Returns the plan that is waiting to be committed, unless it is out of date.
@@ -282,6 +296,7 @@ impl Operator<'_> {
     /// [`ChangeError`]; `Refused` if the cluster has changed since the plan was made, or if the plan would
     /// [lose registers](Operator::planned_register_loss).
     pub async fn commit(self, plan: Option<ChangeId>) -> Result<(), ChangeError> {
+        let plan = self.learn_plan(plan).await?;
         match self.planned_register_loss().await.len() {
             0 => self.commit_plan(plan).await,
             partitions => Err(ChangeError::Refused(format!(
@@ -298,6 +313,7 @@ impl Operator<'_> {
     /// # Errors
     /// As [`Operator::commit`] and [`Operator::accept_register_loss`].
     pub async fn commit_accepting_loss(self, plan: Option<ChangeId>) -> Result<Vec<u16>, ChangeError> {
+        let plan = self.learn_plan(plan).await?;
         self.commit_plan(plan).await?;
         self.accept_register_loss().await.map_err(|error| {
             ChangeError::Undecided(format!(
@@ -306,11 +322,19 @@ impl Operator<'_> {
         })
     }
 
-    async fn commit_plan(self, plan: Option<ChangeId>) -> Result<(), ChangeError> {
-        let last = self.0.consensus.driver.state().plan().map(|plan| plan.id);
-        let Some(plan) = plan.or(last) else {
-            return Err(ChangeError::Refused("there is no plan: make one, and see what it moves".into()));
-        };
+    /// Returns the id of the `wanted` plan, or else of the latest one, which another member may just have made.
+    async fn learn_plan(self, wanted: Option<ChangeId>) -> Result<ChangeId, ChangeError> {
+        let latest = || self.0.consensus.driver.state().plan().map(|plan| plan.id);
+        // A node that lacks the plan can't tell whether it loses registers.
+        if wanted.is_none() || wanted != latest() {
+            self.0.confirm_state().await?;
+        }
+
+        let missing = || ChangeError::Refused("there is no plan: make one, and see what it moves".into());
+        wanted.or_else(latest).ok_or_else(missing)
+    }
+
+    async fn commit_plan(self, plan: ChangeId) -> Result<(), ChangeError> {
         let id = ChangeId(self.0.shared.env.random_u128());
         self.0.propose(id, vec![Change::Commit(plan).into()]).await
     }

@@ -479,6 +479,29 @@ fn what_is_so_already_is_refused_and_takes_back_what_was_staged_about_it() {
 }
 
 #[test]
+fn a_member_plans_and_commits_what_the_others_have_decided_without_it() {
+    let sim = Sim::new(24);
+    let cluster = counters(&sim, 3);
+    sim.run_until(async {
+        cluster.form().await;
+        let first = cluster.node(0).await;
+        let late = cluster.node(2).await;
+
+        cluster.isolate(2);
+        first.operator().stage(Wish::SetReplicas { replicas: 5 }).await.unwrap();
+        assert!(late.operator().staged().await.is_empty());
+        cluster.heal();
+        let outdated = late.operator().plan().await.unwrap();
+
+        cluster.isolate(2);
+        first.operator().plan().await.unwrap();
+        assert_eq!(late.operator().planned().await.unwrap().id, outdated.id);
+        cluster.heal();
+        late.operator().commit(None).await.unwrap();
+    });
+}
+
+#[test]
 fn what_can_not_be_is_refused_with_the_reason() {
     let sim = Sim::new(24);
     let cluster = counters(&sim, 3);
