@@ -13,6 +13,7 @@ use super::{
 use crate::{
     dispatch::Shared,
     env::{BoxFuture, TaskGuard},
+    lease,
     request::register,
     store::RowKey,
     topology::Topology,
@@ -20,6 +21,7 @@ use crate::{
     worker_names,
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use rondel_proto::id::NodeId;
 use rustc_hash::FxHashSet;
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
@@ -112,7 +114,8 @@ impl Expiry {
     fn start(&mut self, topology: &Topology, service: usize, row: DueRow, now_ms: u64) {
         let shared = self.shared.clone();
         let target = due::target(&shared, service, &row);
-        let order = register::coordinators(&shared, topology, &target);
+        let mut order = register::coordinators(&shared, topology, &target);
+        order.retain(|node| !has_late_timers(&shared, *node));
         let has_turn = due::has_turn(&shared, topology, &target, &order, now_ms.saturating_sub(row.after_ms));
 
         if has_turn && self.keys.insert(target.at.clone()) {
@@ -122,6 +125,12 @@ impl Expiry {
             }));
         }
     }
+}
+
+/// Whether a peer is just back. Its clock has stood still, so waiting for its turn would only prolong the leases that it held.
+fn has_late_timers(shared: &Shared, peer: NodeId) -> bool {
+    let came_back = shared.peers().get(&peer).and_then(|peer| peer.came_back);
+    came_back.is_some_and(|back| shared.env.now() < back + lease::TTL_DEFAULT)
 }
 
 /// Has the local row's write deleted, unless it was replaced since the scan. A failure is retried by a later scan.
