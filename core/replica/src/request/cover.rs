@@ -24,6 +24,7 @@ use super::{
 };
 use crate::{
     dispatch::{Reach, Shared},
+    env::Backoff,
     reply::{Failure, FailureCode},
     ring::{Partition, Use},
     topology::Topology,
@@ -34,6 +35,8 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 /// How long to retry during a transient condition: until a disconnected node is marked down, or hints are delivered.
 pub(super) const PASSING_MAX: Duration = Duration::from_secs(5);
 pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(100);
+/// The pauses between a query's plans. The first is short, since planning has expedited the hints that the query waits for.
+pub(super) const REPLAN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), LOOK_AGAIN);
 /// The timeout for a page while other nodes could serve it. It doubles after each expiry.
 pub(super) const PATIENCE: Duration = Duration::from_secs(1);
 

@@ -23,7 +23,7 @@ pub mod stored;
 pub use page::serve;
 
 use super::{
-    cover::{Cover, Covers, LOOK_AGAIN, MajorityCovers, PASSING_MAX, PATIENCE, RingChecks, Unfit},
+    cover::{Cover, Covers, MajorityCovers, PASSING_MAX, PATIENCE, REPLAN_BACKOFF, RingChecks, Unfit},
     loss::is_of_a_lost_node,
     options::RequestError,
 };
@@ -273,6 +273,7 @@ impl Scan {
             store_failure: None,
         };
         let (mut reached, mut passes_by) = (None, env.now() + PASSING_MAX);
+        let mut backoff = REPLAN_BACKOFF;
         // Each retry resumes after the last row returned.
         loop {
             let topology = self.topology();
@@ -307,7 +308,7 @@ impl Scan {
                 tried.n_vals.remove(&n);
                 passes_by = env.now() + PASSING_MAX;
             }
-            env.sleep(LOOK_AGAIN).await;
+            env.sleep(backoff.next_pause()).await;
         }
     }
 

@@ -7,7 +7,7 @@
 
 use super::{
     RequestError,
-    cover::{Cover, Covers, LOOK_AGAIN, MajorityCovers, PASSING_MAX, Unfit},
+    cover::{Cover, Covers, MajorityCovers, PASSING_MAX, REPLAN_BACKOFF, Unfit},
 };
 use crate::{
     dispatch::Shared,
@@ -151,15 +151,17 @@ impl Scatter<'_> {
         let env = &self.shared.env;
         let mut state = self.begin(&topology);
         let mut gathered = Gathered::new(topology);
+        let mut backoff = REPLAN_BACKOFF;
 
         loop {
             let plans = self.plan(&gathered.topology, &state).await;
             match plans.iter().find_map(|plan| plan.uncovered.first()) {
-                Some((_, failure))
+                Some((partition, failure))
                     if failure.code == FailureCode::NotReady && env.now() < state.passes_by =>
                 {
+                    tracing::debug!(partition, %failure, "a query waits for the owners of a partition");
                     state.unfit.clear();
-                    env.sleep(LOOK_AGAIN).await;
+                    env.sleep(backoff.next_pause()).await;
                 }
                 Some((partition, failure)) if !self.is_tolerant => {
                     let reason = state.reasons.get(partition).map(|why| Failure::because(failure.code, why));
