@@ -48,7 +48,7 @@ fn what_is_stored_gets_more_copies_when_n_val_is_raised() {
     eventually("copies of all objects", || are_made().then_some(()));
     dev.steer("kill", "node1").ok();
     let mut http = Http::connect(&dev.address("node2", "http"));
-    assert!(keys("?r=1").all(|key| http.get(&key).status == 200));
+    keys("?r=1").for_each(|key| assert_eq!(http.get(&key).status, 200, "{key}"));
 }
 
 #[test]
