@@ -96,8 +96,7 @@ impl LoadShedder {
         let is_late = is_very_late || is_behind(load.cohorts[LATE_AGE]) || load.is_swamped();
         let is_fast = 2 * load.cohorts[0].answered > load.cohorts[0].admitted;
         // Shedding keeps requests from being late, so it goes on for as long as it has to refuse.
-        let has_refused = load.cohorts.range(..RECENT).any(|cohort| cohort.has_refused);
-        load.is_shedding = !is_fast && (is_late || has_refused);
+        load.is_shedding = !is_fast && (is_late || load.has_refused());
         load.very_late_for = match (load.is_shedding, is_very_late) {
             (false, _) => 0,
             (true, true) => VERY_LATE_MEMORY,
@@ -116,12 +115,21 @@ impl LoadShedder {
         load.requests_in_flight > 0 || load.cohorts.range(..RECENT).any(|cohort| cohort.admitted > 0)
     }
 
+    /// Whether a request was refused within the last second.
+    pub fn has_refused(&self) -> bool {
+        self.load().has_refused()
+    }
+
     fn load(&self) -> MutexGuard<'_, Load> {
         self.0.lock()
     }
 }
 
 impl Load {
+    fn has_refused(&self) -> bool {
+        self.cohorts.range(..RECENT).any(|cohort| cohort.has_refused)
+    }
+
     /// Whether requests are bound to be late. A flood would queue many seconds of work before the first ones are.
     fn is_swamped(&self) -> bool {
         // Only a period that was busy throughout shows the node's capacity.

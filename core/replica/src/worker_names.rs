@@ -19,6 +19,7 @@ pub const REPLICA_MOVES: &str = "replica-moves";
 pub const SCHEMA_MIGRATION: &str = "schema-migration";
 pub const SCHEMA_UPGRADE: &str = "schema-upgrade";
 pub const SECONDARY_INDEXES: &str = "secondary-indexes";
+pub const STRAY_CLEANUP: &str = "stray-cleanup";
 pub const TIMERS: &str = "timers";
 pub const TOMBSTONE_GC: &str = "tombstone-gc";
 pub const VNODE_HINTS: &str = "vnode-hints";

@@ -235,3 +235,29 @@ fn hints_that_a_query_asks_about_do_not_wait_because_one_walk_has_left_some() {
         assert!(shared.handoff.hints.is_empty());
     });
 }
+
+#[test]
+fn hints_do_not_wait_for_stray_cleanup() {
+    let sim = Sim::new(1);
+    let cluster = cluster(&sim, Shape::of(4));
+    sim.run_until(async {
+        cluster.form().await;
+        let position = row_of_key(cluster.node(0).await.shared()).position;
+        let owners = cluster.owners_of(position);
+        let shared = cluster.node(cluster.outsiders_of(position)[0]).await.shared().clone();
+        let stand_in = StandIn::of(&shared);
+
+        // The delivery leaves a stray, whose cleanup waits for the paused owner.
+        cluster.pause(owners[2]);
+        for number in 0..2 {
+            stand_in.take(number).await;
+            shared.handoff.hints_due.notify_one();
+            sim.sleep(AWAITED_WALK_PERIOD / 4).await;
+            assert!(shared.handoff.hints.is_empty(), "round {number}");
+        }
+
+        cluster.resume(owners[2]);
+        cluster.settle().await.unwrap();
+        assert_eq!(stand_in.walk.store().read(vec![stand_in.item.clone()]).await.unwrap(), [None]);
+    });
+}

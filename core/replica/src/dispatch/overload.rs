@@ -76,6 +76,11 @@ impl OverloadState {
         self.shedders().into_iter().any(LoadShedder::has_recent_requests)
     }
 
+    /// Returns whether this node has lately refused a request as overloaded.
+    pub(crate) fn has_refused(&self) -> bool {
+        self.shedders().into_iter().any(LoadShedder::has_refused)
+    }
+
     fn shedders(&self) -> [&LoadShedder; 4] {
         [&self.small_writes, &self.large_writes, &self.local_reads, &self.remote_reads]
     }

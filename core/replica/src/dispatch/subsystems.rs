@@ -161,6 +161,8 @@ pub struct HandoffState {
     pub hints_due: Notify,
     /// Shortens the pause of hinted handoff, because a request may be waiting for the hints.
     pub(crate) hints_awaited: Notify,
+    /// Wakes stray cleanup.
+    pub(crate) strays_due: Notify,
     /// Where this node may lack writes that other nodes accepted without it.
     pub missed_writes: Arc<MissedWrites>,
     /// Progress of the slots that are being handed to this node.
@@ -192,6 +194,7 @@ impl HandoffState {
             hints,
             hints_due: Notify::new(),
             hints_awaited: Notify::new(),
+            strays_due: Notify::new(),
             missed_writes,
             incoming_slots: Arrivals::default(),
             pacing: Pacing::default(),

@@ -4,7 +4,7 @@
 //! set, and only if the hint row still has the value that was read before the item was. Every hinted write changes that
 //! value, so a write that arrives during a delivery keeps its hint. Comparing the item instead would not work, since it also
 //! changes for other reasons. A removal need not be durable: a hint that reappears is delivered again. The local replica of
-//! the item is removed separately: see [`strays`].
+//! the item is removed by another worker, whose long scans would delay the hints that queries wait for: see [`strays`].
 //!
 //! Walks over the hints run at startup, when a peer comes up, and periodically while any are left, because a hinted write has
 //! fewer replicas on its owners until then. A walk delivers to each node independently, in batches: see [`batch`].
@@ -13,6 +13,7 @@ pub mod batch;
 mod strays;
 
 pub(super) use strays::look_again;
+pub use strays::run as run_stray_cleanup;
 
 use super::{
     pieces,
@@ -70,12 +71,7 @@ fn delivery_timeout(body: &[u8]) -> Duration {
 pub async fn run(shared: Arc<Shared>) {
     let mut backoff = Backoff::new(AWAITED_WALK_PAUSE_FIRST, AWAITED_WALK_PERIOD);
     loop {
-        let left = match shared.topology() {
-            Some(topology) => {
-                shared.env.worker(worker_names::HINTED_HANDOFF).watch(walk(&shared, &topology)).await
-            }
-            None => true,
-        };
+        let left = shared.topology().is_none() || walk(&shared).await;
         rest(&shared, left, &mut backoff).await;
     }
 }
@@ -127,24 +123,17 @@ pub async fn count(shared: &Arc<Shared>, topology: &Arc<Topology>) {
     }
 }
 
-/// Delivers all deliverable hints and removes stray replicas. Returns whether hints or postponed scans are left.
-pub(crate) async fn walk(shared: &Arc<Shared>, topology: &Arc<Topology>) -> bool {
-    let walked = async {
-        batch::deliver_all(shared).await?;
-        let mut is_complete = true;
-        for service in shared.master.in_use(topology) {
-            let walk = HintWalk { shared: shared.clone(), topology: topology.clone(), service };
-            is_complete &= walk.strays().await?;
-        }
-        Ok::<_, StoreError>(is_complete)
-    };
-    let outcome = walked.await;
+/// Delivers all deliverable hints, and then wakes stray cleanup. Returns whether hints are left.
+async fn walk(shared: &Arc<Shared>) -> bool {
+    let worker = shared.env.worker(worker_names::HINTED_HANDOFF);
+    let outcome = worker.watch(batch::deliver_all(shared)).await;
+    shared.handoff.strays_due.notify_one();
 
     // A node that is out of service has already reported the cause.
     if shared.withdrawn().is_none() {
-        shared.env.worker(worker_names::HINTED_HANDOFF).report(&outcome);
+        worker.report(&outcome);
     }
-    !outcome.unwrap_or(false) || !shared.handoff.hints.is_empty()
+    outcome.is_err() || !shared.handoff.hints.is_empty()
 }
 
 pub struct HintWalk {

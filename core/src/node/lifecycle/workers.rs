@@ -117,6 +117,7 @@ impl Node {
 
     pub(in crate::node) fn start_hinted_handoff(self: &Arc<Self>) {
         self.start_worker(names::HINTED_HANDOFF, |node| hinted::run(node.shared.clone()));
+        self.start_worker(names::STRAY_CLEANUP, |node| hinted::run_stray_cleanup(node.shared.clone()));
     }
 
     /// Runs `work` until the node shuts down, and restarts it after a panic.

@@ -59,17 +59,18 @@ fn a_transfer_starts_again_when_its_source_restarts() {
 
 #[test]
 fn an_object_that_is_deleted_and_collected_in_transit_does_not_return() {
-    during_transfer(Duration::from_mins(20), async |east, west, _| {
+    during_transfer(Duration::from_mins(30), async |east, west, _| {
         delete(east, 0, "large").await;
         // A pass of the collection takes five minutes, and is repeated if one of its queries fails on the busy link.
-        east.control().sleep(Duration::from_mins(16)).await;
+        east.control().sleep(Duration::from_mins(26)).await;
         assert!(west.node(FAR).await.operator().links().await[0].is_copying);
         for (nodes, node) in [(east, 0), (west, FAR)] {
             let rows = nodes.rows(node).await.unwrap();
             assert!(!rows.iter().any(|row| row.key.ends_with(b"large")), "node {node} has the tombstone");
         }
 
-        east.control().sleep(Duration::from_mins(9)).await;
+        east.control().sleep(Duration::from_mins(11)).await;
+        assert!(!west.node(FAR).await.operator().links().await[0].is_copying);
         assert!(texts(west, FAR, "large").await.is_empty());
         assert!(texts(east, 0, "large").await.is_empty());
     });

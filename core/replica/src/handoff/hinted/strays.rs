@@ -8,7 +8,7 @@
 //! replicas. Strays are found in three ways:
 //!
 //! * A partition in which this node owns no slot holds only strays, and is scanned.
-//! * In other partitions a scan on every walk would cost too much. Instead, a mark is written before the row's hint is
+//! * In other partitions a scan in every pass would cost too much. Instead, a mark is written before the row's hint is
 //!   removed, and is deleted after the row.
 //! * Such a partition is also scanned once after its slots have changed owners, because a lower slot may have been
 //!   moving here, however briefly. The `ver` of the last scan is stored beside the marks. The loss of a data file,
@@ -19,12 +19,14 @@
 //!
 //! A scan takes each row's n_val and digest from its value pointer. The lane verifies both when it removes the row.
 //!
-//! Scans are postponed while this node streams slots out: see [`pacing`].
+//! Scans are postponed while this node streams slots out or sheds load: see [`pacing`].
 
-use super::{DELIVERIES_MAX, DELIVERY_DEADLINE, HintWalk, LocalReplica, SLICE_BYTES_MAX, SLICE_ROWS_MAX};
+use super::{
+    DELIVERIES_MAX, DELIVERY_DEADLINE, HintWalk, LocalReplica, SLICE_BYTES_MAX, SLICE_ROWS_MAX, WALK_PERIOD,
+};
 use crate::{
     anti_entropy::compare::{self, Part, RowPlace, Source},
-    dispatch::Reach,
+    dispatch::{Reach, Shared},
     handoff::{
         lost_writes::DetachedRegister,
         pacing::{self, SliceSize},
@@ -33,11 +35,13 @@ use crate::{
     ring::{Occupant, Partition, SlotEntry},
     store::{RowKey, RowReader, ScannedRow, StoreError, Write, row::Row},
     table_pages::TablePages,
+    topology::Topology,
     vnode::{
         Digest,
         master::StrayRemoval,
         service::{STRAY_MARK, items_table, strays_table},
     },
+    worker_names,
 };
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, future::join_all, stream};
@@ -52,9 +56,41 @@ struct Stray {
     digest: Digest,
 }
 
+/// Runs stray cleanup for the lifetime of the node: after each walk of hinted handoff, and periodically while scans are left.
+pub async fn run(shared: Arc<Shared>) {
+    let worker = shared.env.worker(worker_names::STRAY_CLEANUP);
+    let mut is_complete = true;
+    loop {
+        let due = shared.handoff.strays_due.notified();
+        if is_complete {
+            due.await;
+        } else {
+            let _ = shared.env.timeout(WALK_PERIOD, due).await;
+        }
+
+        let Some(topology) = shared.topology() else { continue };
+        let outcome = worker.watch(remove_all(&shared, &topology)).await;
+        // A node that is out of service has already reported the cause.
+        if shared.withdrawn().is_none() {
+            worker.report(&outcome);
+        }
+        is_complete = outcome.unwrap_or(false);
+    }
+}
+
+/// Deletes the strays of all services. Returns `false` if scans were postponed.
+async fn remove_all(shared: &Arc<Shared>, topology: &Arc<Topology>) -> Result<bool, StoreError> {
+    let mut is_complete = true;
+    for service in shared.master.in_use(topology) {
+        let walk = HintWalk { shared: shared.clone(), topology: topology.clone(), service };
+        is_complete &= walk.strays().await?;
+    }
+    Ok(is_complete)
+}
+
 impl HintWalk {
     /// Finds stray replicas, and deletes those that all their owners hold. Returns `false` if scans were postponed.
-    pub(super) async fn strays(&self) -> Result<bool, StoreError> {
+    async fn strays(&self) -> Result<bool, StoreError> {
         let is_member = self.topology.members.values().any(|member| member.occupant == self.topology.me());
         // A removed node keeps its registers: they may be the last replicas of writes that the cluster has lost.
         if self.holds_registers() && !is_member {
@@ -73,6 +109,10 @@ impl HintWalk {
         let mut pages =
             TablePages::all(strays_table(self.code())).with_page_size(SLICE_ROWS_MAX, SLICE_BYTES_MAX);
         while let Some(slice) = pages.next_unpaced(&**self.store()).await? {
+            if pacing::cleanup_yields_to_clients(&self.shared) {
+                return Ok(false);
+            }
+
             let (notes, marks): (Vec<_>, Vec<_>) =
                 slice.into_iter().partition(|(_, value)| value.first() == Some(&SEEN));
             seen.extend(notes.into_iter().map(|(at, value)| (at.position, value)));
@@ -139,7 +179,7 @@ impl HintWalk {
 
             all_gone &= self.retire_slice(partition, after, slice.rows).await;
             self.shared.yield_to_clients(begun).await;
-            // Every walk repeats a failed scan, and should not pass over all of this node's own rows.
+            // Every pass repeats a failed scan, and should not pass over all of this node's own rows.
             if slice.end || (has_own_rows && !all_gone) {
                 return Ok(all_gone);
             }
@@ -197,7 +237,7 @@ impl HintWalk {
         strays.retain(|stray| self.may_go(&reach, partition, stray.n));
         let held = &self.held_by_owners(partition, after, &strays).await;
         if self.holds_registers() {
-            // An owner that has not answered may be rebuilding, and a read of each register would stall the walk.
+            // An owner that has not answered may be rebuilding, and a read of each register would stall the pass.
             strays.retain(|stray| {
                 self.owners_of(partition, stray.n).iter().all(|owner| held.contains_key(owner))
             });
@@ -276,8 +316,8 @@ impl HintWalk {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// Marks an item that becomes a stray once its hint is removed. Only walks change marks, one walk at a time, and
-    /// the hint is removed afterwards, so a crash can't leave the replica without its mark.
+    /// Marks an item that becomes a stray once its hint is removed. The hint is removed afterwards, so a crash
+    /// can't leave the replica without its mark.
     pub(super) fn mark_stray(
         &self,
         partition: Partition,
@@ -286,24 +326,33 @@ impl HintWalk {
     ) -> Result<(), StoreError> {
         let among_own = self.topology.my_slots(partition) != 0 && !self.topology.is_mine(partition, copy.n);
         if among_own {
-            let at = RowKey { table: strays_table(self.code()), ..item.clone() };
-            self.store().apply(vec![Write { at, value: Some(Bytes::from_static(&[STRAY_MARK])) }])?;
+            self.write_mark(item, Some(Bytes::from_static(&[STRAY_MARK])))?;
         }
         Ok(())
     }
 
+    fn write_mark(&self, item: &RowKey, value: Option<Bytes>) -> Result<(), StoreError> {
+        let at = RowKey { table: strays_table(self.code()), ..item.clone() };
+        self.store().apply(vec![Write { at, value }]).map(drop)
+    }
+
     async fn retire_marked(&self, at: RowKey, row: Option<Bytes>) -> Result<(), StoreError> {
-        let mark = RowKey { table: strays_table(self.code()), ..at.clone() };
+        let partition = self.topology.partition(at.position);
         let gone = match row {
-            Some(bytes) => {
-                self.retire(self.topology.partition(at.position), at, bytes, &OwnerDigests::new()).await
-            }
+            Some(bytes) => self.retire(partition, at.clone(), bytes, &OwnerDigests::new()).await,
             None => true,
         };
-        if gone {
-            self.store().apply(vec![Write { at: mark, value: None }])?;
+        if !gone {
+            return Ok(());
         }
-        Ok(())
+        self.write_mark(&at, None)?;
+
+        // A later write may have stored and marked the row again, just before its mark was deleted.
+        let row = self.row(&at).await?;
+        match row.and_then(|bytes| self.decode(&at, &bytes)) {
+            Some(copy) => self.mark_stray(partition, &at, &copy),
+            None => Ok(()),
+        }
     }
 
     /// Deletes a replica if it is a stray and its owners hold it. Returns whether no stray remains.
@@ -321,7 +370,7 @@ impl HintWalk {
         }
     }
 
-    /// Repairs a corrupt row from the other replicas, so that the next walk can remove it.
+    /// Repairs a corrupt row from the other replicas, so that the next pass can remove it.
     async fn fill(&self, partition: Partition, at: &RowKey, unreadable: &Bytes) {
         if self.holds_registers() {
             self.store().note_damaged(at.clone());
