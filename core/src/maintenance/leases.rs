@@ -13,7 +13,6 @@ use super::{
 use crate::{
     dispatch::Shared,
     env::{BoxFuture, TaskGuard},
-    lease,
     request::register,
     store::RowKey,
     topology::Topology,
@@ -29,6 +28,8 @@ use std::{ops::ControlFlow, sync::Arc, time::Duration};
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// The pause before the next scan once all running expiries have ended.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
+/// A lease with the default time to live ends within this time of its holder's return.
+const JUST_BACK_FOR: Duration = Duration::from_secs(10);
 const EXPIRED_AT_ONCE: usize = 256;
 
 struct Expiry {
@@ -130,7 +131,7 @@ impl Expiry {
 /// Whether a peer is just back. Its clock has stood still, so waiting for its turn would only prolong the leases that it held.
 fn has_late_timers(shared: &Shared, peer: NodeId) -> bool {
     let came_back = shared.peers().get(&peer).and_then(|peer| peer.came_back);
-    came_back.is_some_and(|back| shared.env.now() < back + lease::TTL_DEFAULT)
+    came_back.is_some_and(|back| shared.env.now() < back + JUST_BACK_FOR)
 }
 
 /// Has the local row's write deleted, unless it was replaced since the scan. A failure is retried by a later scan.

@@ -19,27 +19,6 @@ use rondel_proto::{
 };
 use std::sync::Arc;
 
-/// What an owner computes from each row.
-enum Evaluation {
-    Message,
-    Stored(stored::StoredQuery),
-}
-
-impl Evaluation {
-    fn admit(
-        &self,
-        shared: &Shared,
-        topology: &Topology,
-        service: usize,
-        partition: Partition,
-    ) -> Result<(), Failure> {
-        match self {
-            Self::Message => Ok(()),
-            Self::Stored(query) => query.admit(shared, topology, service, partition),
-        }
-    }
-}
-
 /// Answers one page from this node's rows.
 pub async fn serve(
     shared: &Arc<Shared>,
@@ -56,9 +35,9 @@ pub async fn serve(
     let position = Position(body.get_u64_le());
     let message = body.get_u16_le();
     let of = &shared.master.services[service];
-    let evaluation = match message {
-        stored::MESSAGE => Evaluation::Stored(stored::StoredQuery::decode(body.clone())?),
-        _ if of.scans.contains_key(&message) => Evaluation::Message,
+    let stored_query = match message {
+        stored::MESSAGE => Some(stored::StoredQuery::decode(body.clone())?),
+        _ if of.scans.contains_key(&message) => None,
         _ => return Err(Failure::new(FailureCode::Unsupported)),
     };
     let partition = topology.partition(head.position);
@@ -69,7 +48,7 @@ pub async fn serve(
     if lacks() {
         return Err(lacking());
     }
-    evaluation.admit(shared, topology, service, partition)?;
+    stored_query.iter().try_for_each(|query| query.admit(shared, topology, service, partition))?;
     let query = RangeQuery {
         table: items_table(of.code),
         first: partition.first(),
@@ -87,7 +66,7 @@ pub async fn serve(
     // the start of its partition's scan.
     let now = shared.topology().ok_or_else(|| Failure::new(FailureCode::NotServing))?;
     crate::vnode::master::fence(&now, now.partition(head.position), head)?;
-    evaluation.admit(shared, &now, service, partition)?;
+    stored_query.iter().try_for_each(|query| query.admit(shared, &now, service, partition))?;
     let mut out = BytesMut::with_capacity(4_096);
     out.put_u8(u8::from(slice.end));
     match slice.rows.last() {
@@ -107,11 +86,9 @@ pub async fn serve(
             continue;
         };
         let is_sendable = shared.master.check_size(service, partition, at, item.len());
-        let reply = match &evaluation {
-            Evaluation::Stored(query) => query.reply(of, n_val, item),
-            Evaluation::Message => {
-                of.shown(item, now_ms).map_or(Ok(None), |item| of.scan(message, &body, at, &item))?
-            }
+        let reply = match &stored_query {
+            Some(query) => query.reply(of, n_val, item),
+            None => of.shown(item, now_ms).map_or(Ok(None), |item| of.scan(message, &body, at, &item))?,
         };
         if let Some(reply) = reply {
             // A listing needs only the key of a row that is too large to send.
