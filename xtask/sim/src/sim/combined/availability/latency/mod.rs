@@ -5,6 +5,7 @@
 //! link, so every quorum of a majority stays healthy, and the [`promise`] applies to every request.
 
 mod counts;
+mod large_siblings;
 mod promise;
 mod traffic;
 

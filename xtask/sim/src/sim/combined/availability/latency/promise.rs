@@ -50,7 +50,7 @@ pub(super) enum Probe {
     /// A read of a key that was never written.
     AbsentRead,
     Write,
-    /// A put of over a mebibyte.
+    /// A put of over a mebibyte, or beside a sibling of that size.
     LargeWrite,
     /// An update of a map with a counter, or of a set. A late copy of an addition would undo a removal.
     Increment,

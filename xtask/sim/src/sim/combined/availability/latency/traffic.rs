@@ -2,11 +2,13 @@
 
 use super::{
     counts::LatencyCounts,
+    large_siblings::LargeSiblings,
     promise::{Event, Probe},
 };
 use crate::sim::{
     combined::{
         client::{Checked, Client, Contract},
+        ledger::Version,
         node::Node,
         site::{CheckResult, Site},
         swarm::{DataKind, Knob},
@@ -42,6 +44,7 @@ pub(super) struct Traffic<'a> {
     targets: Vec<Target<'a>>,
     rng: RefCell<Rng>,
     counts: RefCell<LatencyCounts>,
+    large_siblings: RefCell<LargeSiblings>,
     /// When a node was last lost or cut off, with the leases that it held.
     host_lost_at: Cell<Option<Duration>>,
 }
@@ -91,6 +94,7 @@ impl<'a> Traffic<'a> {
             targets,
             rng: RefCell::new(rng),
             counts: RefCell::new(counts),
+            large_siblings: RefCell::default(),
             host_lost_at: Cell::new(None),
         }
     }
@@ -302,26 +306,51 @@ impl Call<'_> {
     }
 
     async fn write(&self, client: &Client<'_>, probe: Probe, update: Update) -> Checked {
-        let probe = match (probe, update.version) {
-            (Probe::S3Write, Some(version)) if s3::is_multipart(version) => Probe::Multipart,
-            (Probe::Write, Some(version)) if client.workload.is_large(version) => Probe::LargeWrite,
-            _ => probe,
-        };
-        self.judge(probe, client.write(update)).await
+        match (probe, update.version) {
+            (Probe::Write, Some(version)) => self.put_object(client, version, update).await,
+            (Probe::S3Write, Some(version)) if s3::is_multipart(version) => {
+                self.judge(Probe::Multipart, client.write(update)).await
+            }
+            _ => self.judge(probe, client.write(update)).await,
+        }
+    }
+
+    /// Judges a put by the size of the object that its replicas receive.
+    async fn put_object(&self, client: &Client<'_>, version: Version, update: Update) -> Checked {
+        let control = &self.traffic.site.run.control;
+        let large_siblings = &self.traffic.large_siblings;
+        let key = (client.workload.profile().data, update.key);
+        let replaced = update.read.as_ref().map(|read| read.versions.clone()).unwrap_or_default();
+        if client.workload.is_large(version) {
+            large_siblings.borrow_mut().add(key, version);
+        }
+
+        let began = control.elapsed();
+        let response = client.write(update).await?;
+        let is_large = large_siblings.borrow().was_held(key, began);
+        if response.is_ok() {
+            large_siblings.borrow_mut().replace(&replaced, control.elapsed());
+        }
+
+        self.judge_response(if is_large { Probe::LargeWrite } else { Probe::Write }, began, response)
     }
 
     /// Sends a request, and fails unless its response keeps the promise.
     async fn judge<T>(&self, probe: Probe, request: impl Future<Output = Checked<T>>) -> Checked<T> {
-        let control = &self.traffic.site.run.control;
+        let began = self.traffic.site.run.control.elapsed();
+        let response = request.await?;
+        self.judge_response(probe, began, response)
+    }
+
+    /// Fails unless the response that has just arrived keeps the promise.
+    fn judge_response<T>(&self, probe: Probe, began: Duration, response: Result<T, Failure>) -> Checked<T> {
+        let period = began..self.traffic.site.run.control.elapsed();
         let event = self.window.event;
         self.traffic.counts.borrow_mut().count(event, probe);
 
-        let began = control.elapsed();
-        let response: Result<T, Failure> = request.await?;
-        let period = began..control.elapsed();
-
         // The next coordinator refuses a write beyond a limit, and can't know whether a silent one has accepted it.
-        let is_refusable = probe == Probe::Write && event.may_lose_host() && self.traffic.has_tight_limits();
+        let is_put = matches!(probe, Probe::Write | Probe::LargeWrite);
+        let is_refusable = is_put && event.may_lose_host() && self.traffic.has_tight_limits();
         let failure =
             response.as_ref().err().filter(|it| !is_refusable || !matches!(it, Failure::Unknown(_)));
 
