@@ -4,7 +4,7 @@ use super::{StartError, TransportConfig, congestion::FlooredCubic, tls::Tls};
 use crate::env::Env;
 use quinn::{AsyncUdpSocket, Endpoint, VarInt};
 use std::{
-    fmt, io,
+    io,
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -219,13 +219,8 @@ impl quinn::ConnectionIdGenerator for RandomIds {
 }
 
 /// The environment's wall clock, adapted for quinn.
+#[derive(Debug)]
 struct Calendar(Env);
-
-impl fmt::Debug for Calendar {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("Calendar")
-    }
-}
 
 impl quinn::TimeSource for Calendar {
     fn now(&self) -> SystemTime {
