@@ -221,13 +221,7 @@ async fn check_holds_no_data(
     doubt: &str,
     remedy: &str,
 ) -> anyhow::Result<()> {
-    let request = RpbGetReq {
-        bucket: put.bucket.clone(),
-        key: put.key.clone().unwrap_or_default(),
-        r#type: put.r#type.clone(),
-        timeout: put.timeout,
-        ..RpbGetReq::default()
-    };
+    let request = read_of(put, None);
     let read = client.converse(async |connection, _| connection.get(&request).await);
     let stored = read.await.map_err(super::gave_up)?;
 
@@ -239,6 +233,30 @@ async fn check_holds_no_data(
         format!("no value is given, {doubt}, and the key holds data; nothing was stored"),
         format!("give the value after the bucket and the key; {remedy}"),
     ))
+}
+
+/// Returns a value without what each cluster sets for itself.
+pub(super) fn without_stamps(value: &RpbContent) -> RpbContent {
+    RpbContent {
+        vtag: None,
+        last_mod: None,
+        last_mod_usecs: None,
+        deleted: None,
+        expires_at_ms: None,
+        ..value.clone()
+    }
+}
+
+/// Returns a get request for the key of `put`.
+pub(super) fn read_of(put: &RpbPutReq, r: Option<u32>) -> RpbGetReq {
+    RpbGetReq {
+        bucket: put.bucket.clone(),
+        key: put.key.clone().unwrap_or_default(),
+        r#type: put.r#type.clone(),
+        timeout: put.timeout,
+        r,
+        ..RpbGetReq::default()
+    }
 }
 
 fn already_exists(object: &ObjectNames, words: &str) -> anyhow::Error {

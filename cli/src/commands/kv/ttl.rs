@@ -3,6 +3,7 @@
 use super::{
     Address, Connection, gave_up,
     names::{JsonNames, ObjectNames},
+    put::without_stamps,
     token_of,
     touch::{TouchOutcome, touch},
 };
@@ -137,14 +138,7 @@ impl Options {
                 key: Some(names.key.clone()),
                 r#type: self.address.bucket_type(),
                 vclock,
-                content: RpbContent {
-                    vtag: None,
-                    last_mod: None,
-                    last_mod_usecs: None,
-                    deleted: None,
-                    expires_at_ms: None,
-                    ..content
-                },
+                content: without_stamps(&content),
                 if_not_modified: Some(true),
                 timeout: self.connection.timeout_ms(),
                 ttl_s: life.seconds,

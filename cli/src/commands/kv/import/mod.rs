@@ -20,7 +20,7 @@ mod types;
 mod write;
 mod writer;
 
-use super::{Connection, gave_up, stall::report_stalls};
+use super::{Connection, gave_up, put::read_of, stall::report_stalls};
 use crate::{
     commands::{progress::Progress, times::seconds},
     failure::{Advise, Kind, advice, failure, failure_of, kind, with_advice},
@@ -477,7 +477,7 @@ impl Import<'_> {
         } else if let Some(value) = crdt {
             writer.assign(&put, &value, self.options).await
         } else if self.options.verify {
-            let found = writer.read(write::read_of(&put, r)).await;
+            let found = writer.read(read_of(&put, r)).await;
             found.map(|found| write::compare(&put, &found.content, self.now_ms()).map(Outcome::Stored))
         } else {
             writer.write(put, replace).await.map(Ok)

@@ -1,8 +1,8 @@
 //! Idempotent writing and verification of one imported record.
 
-use crate::commands::kv::{get::distinct, replace::current_context, token_of};
+use crate::commands::kv::{get::distinct, put::read_of, replace::current_context, token_of};
 use rondel_client::{Connection, ConnectionError};
-use rondel_proto::riak::messages::{RpbContent, RpbGetReq, RpbPutReq};
+use rondel_proto::riak::messages::{RpbContent, RpbPutReq};
 
 /// From this attempt on, a record is written even if the read that checks for an earlier write fails.
 const READ_ATTEMPTS_MAX: u32 = 8;
@@ -73,18 +73,6 @@ async fn add(connection: &mut Connection, put: &RpbPutReq, attempt: u32) -> Resu
         return Ok(Outcome::Stored(distinct(&found.content).len() + 1));
     }
     Ok(Outcome::Stored(distinct(&found.content).len()))
-}
-
-/// Returns a get request for the key of `put`.
-pub(super) fn read_of(put: &RpbPutReq, r: Option<u32>) -> RpbGetReq {
-    RpbGetReq {
-        bucket: put.bucket.clone(),
-        key: put.key.clone().unwrap_or_default(),
-        r#type: put.r#type.clone(),
-        timeout: put.timeout,
-        r,
-        ..RpbGetReq::default()
-    }
 }
 
 /// Returns the number of values if the record is among them, and otherwise describes what is stored.

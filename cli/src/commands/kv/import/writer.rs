@@ -6,7 +6,7 @@ use super::{
     batches::Batches,
     write::{self, Outcome},
 };
-use crate::commands::kv::{crdt, get::distinct, token_of};
+use crate::commands::kv::{crdt, get::distinct, put::read_of, token_of};
 use bytes::Bytes;
 use rondel_client::{Client, Connection, Error, RetryPolicy};
 use rondel_import::CrdtValue;
@@ -106,7 +106,7 @@ impl Writer {
         options: &Options,
     ) -> Result<Result<Outcome, String>, Error> {
         let RpbGetReq { bucket, key, r#type, r, timeout, .. } =
-            write::read_of(put, options.r.map(QuorumArg::to_wire));
+            read_of(put, options.r.map(QuorumArg::to_wire));
         let name = String::from_utf8_lossy(&key).into_owned();
         let r#type = r#type.unwrap_or(Bytes::from_static(rondel_kv::DEFAULT_TYPE));
         let fetch = DtFetchReq { bucket, key, r#type, r, timeout, ..DtFetchReq::default() };
@@ -138,7 +138,7 @@ impl Writer {
         let needs_heads = self.may_keep_siblings(put).await;
         let mut put = RpbPutReq { return_head: Some(needs_heads), ..put.clone() };
         if replace {
-            let get = RpbGetReq { head: Some(true), deletedvclock: Some(true), ..write::read_of(&put, None) };
+            let get = RpbGetReq { head: Some(true), deletedvclock: Some(true), ..read_of(&put, None) };
             // Without its context, a write to a consistent bucket can only create the key.
             put.vclock =
                 self.gets.call(get).await?.vclock.filter(|context| token_of(Some(context)).is_none());

@@ -3,6 +3,7 @@
 use super::{listing::ListedBy, state::BucketState};
 use crate::commands::kv::{
     crdt,
+    put::without_stamps,
     source::{BucketSource, is_fault_of_key, values_by_age},
 };
 use bytes::Bytes;
@@ -141,7 +142,7 @@ async fn put_siblings(
     let RpbGetReq { bucket, key, r#type, timeout, .. } = head;
     let put = RpbPutReq { bucket, key: Some(key), r#type, timeout, vclock, ..RpbPutReq::default() };
     for value in values {
-        connection.put(&RpbPutReq { content: comparable(value), ..put.clone() }).await?;
+        connection.put(&RpbPutReq { content: without_stamps(value), ..put.clone() }).await?;
     }
     Ok(())
 }
@@ -153,20 +154,8 @@ fn crdt_in(values: &[RpbContent]) -> Option<CrdtValue> {
 
 /// Whether both keys have the same values, and the same one is the newest.
 fn is_same(riak: &[RpbContent], rondel: &[RpbContent]) -> bool {
-    let [riak, rondel] = [riak, rondel].map(|values| Vec::from_iter(values.iter().map(comparable)));
+    let [riak, rondel] = [riak, rondel].map(|values| Vec::from_iter(values.iter().map(without_stamps)));
     riak.last() == rondel.last()
         && riak.iter().all(|value| rondel.contains(value))
         && rondel.iter().all(|value| riak.contains(value))
-}
-
-/// Returns a value without what each cluster sets for itself.
-fn comparable(value: &RpbContent) -> RpbContent {
-    RpbContent {
-        vtag: None,
-        last_mod: None,
-        last_mod_usecs: None,
-        deleted: None,
-        expires_at_ms: None,
-        ..value.clone()
-    }
 }
