@@ -63,7 +63,7 @@ async fn assert_totals(cluster: &TestCluster, expected: u64) {
 
 /// Nodes 0 and 1 decide `first` while node 2 is down. Node 0 then stops, and node 1 is restored to a disk from before
 /// that decision. If `is_witnessed`, node 2 has seen node 1 run later than that disk.
-async fn roll_back_a_voter(cluster: &TestCluster, is_witnessed: bool) {
+async fn roll_back_a_voter_that_stays_down(cluster: &TestCluster, is_witnessed: bool) {
     let disk = cluster.control().disk(1);
     settle(cluster).await;
     cluster.kill(1);
@@ -84,6 +84,11 @@ async fn roll_back_a_voter(cluster: &TestCluster, is_witnessed: bool) {
     decide(cluster, 0, "first").await.unwrap();
     [0, 1].into_iter().for_each(|node| cluster.kill(node));
     disk.restore(&image);
+}
+
+/// As [`roll_back_a_voter_that_stays_down`], and then starts nodes 1 and 2.
+async fn roll_back_a_voter(cluster: &TestCluster, is_witnessed: bool) {
+    roll_back_a_voter_that_stays_down(cluster, is_witnessed).await;
     [2, 1].into_iter().for_each(|node| cluster.start(node));
     settle(cluster).await;
 }
@@ -133,6 +138,28 @@ fn a_voter_that_learns_of_its_rollback_abstains_until_it_has_caught_up() {
         settle(cluster).await;
         decide(cluster, 2, "third").await.expect("the confirmed voter is part of the majority");
     });
+}
+
+#[test]
+fn a_voter_that_starts_alone_asks_a_witness_before_it_votes() {
+    for (seed, proposer) in [(11, 1), (12, 1), (13, 2), (14, 2)] {
+        run(seed, async |cluster| {
+            roll_back_a_voter_that_stays_down(cluster, true).await;
+            cluster.isolate(1);
+            [2, 1].into_iter().for_each(|node| cluster.start(node));
+            settle(cluster).await;
+
+            cluster.heal();
+            while !cluster.seen_up_by(proposer).contains(&(3 - proposer)) {
+                cluster.control().sleep(Duration::from_millis(5)).await;
+            }
+            decide(cluster, proposer, "second").await.unwrap_err();
+
+            assert!(cluster.node(1).await.operator().is_rolled_back());
+            cluster.start(0);
+            assert_one_state(cluster, &["first", "shared"]).await;
+        });
+    }
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! Models of registers, transactions, entities, indexes, vnodes, replica moves and memory (docs/internals/testing.md),
-//! checked exhaustively with `stateright`.
+//! Models of registers, transactions, entities, indexes, vnodes, replica moves, rollbacks and memory
+//! (docs/internals/testing.md), checked exhaustively with `stateright`.
 //!
 //! Registers are linearizable, so each access is one step. No step has to happen, which covers pauses and crashes.
 //! Each model has a `Rule` enum, and the checker must find a failure without any one of the rules.
@@ -14,6 +14,7 @@ mod outboxes;
 mod pointers;
 mod queues;
 mod replica_moves;
+mod rollbacks;
 mod row_memory;
 mod sends;
 mod snapshots;

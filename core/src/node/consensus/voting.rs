@@ -2,11 +2,12 @@
 //!
 //! A voter that was restored from an older disk has forgotten promises. Suppose that A and B commit an entry while C is
 //! down, A stops, and B is rolled back. B and C could then commit another entry for the same epoch. So a starting node
-//! abstains while it asks the members what they know of its earlier runs. If they know more than its disk records, it
-//! is *unconfirmed*: it takes part only in unanimous ballots, until it has seen an empty entry of its own committed. No
-//! earlier run of it can have voted on the entries after that one.
+//! asks the members what they know of its earlier runs, and abstains until it and those that have answered include a
+//! majority of the voters. If they know more than its disk records, it is *unconfirmed*: it takes part only in unanimous
+//! ballots, until it has seen an empty entry of its own committed. No earlier run of it can have voted on the entries
+//! after that one.
 //!
-//! Detection misses a rollback that no running member knows of, and registers would not survive the resulting fork: two
+//! Detection misses a rollback that none of those members knows of, and registers would not survive the resulting fork: two
 //! placements could share a partition version, and two majorities choose values for one key. So in a cluster that uses
 //! registers, every restarted node is unconfirmed. That is safe while fewer than half of the voters are rolled back,
 //! and thus not with a single voter. Registers are served meanwhile, but if one of three voters is down and another
@@ -69,7 +70,7 @@ pub(crate) struct UnanimousAccept {
 
 /// The in-memory state that determines whether this node may vote.
 pub(crate) struct VotingEligibility {
-    /// The node has asked the other members whether its data directory was rolled back.
+    /// A majority of the voters has told this node whether its data directory was rolled back.
     is_checked: watch::Sender<bool>,
     /// Another process uses this node's identity.
     is_duplicate: AtomicBool,

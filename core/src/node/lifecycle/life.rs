@@ -385,9 +385,7 @@ impl Node {
     fn enter(&self, state: NodeState) {
         self.shared.lifecycle.state.send_if_modified(|now| {
             let changes = *now != state;
-            if changes {
-                *now = state;
-            }
+            *now = state;
             changes
         });
     }

@@ -78,10 +78,8 @@ impl Node {
             let heard = join(fan_out(asking), self.ask_of_the_past(past, others));
             // `look_back_again` handles members that answer too late.
             let _ = self.shared.env.timeout(LISTEN_MAX, heard).await;
-            self.fill_what_is_missing(past, topology).await;
-            self.shared.master.acceptors().vouch(&past.heard, topology);
+            self.act_on_answers(past, topology).await;
         }
-        self.consensus.eligibility.set_checked();
         self.health.listen(false);
     }
 
@@ -95,8 +93,20 @@ impl Node {
             self.shared.env.rng().shuffle(&mut unheard);
             self.ask_of_the_past(past, unheard).await;
         }
-        self.fill_what_is_missing(past, &topology).await;
-        self.shared.master.acceptors().vouch(&past.heard, &topology);
+        self.act_on_answers(past, &topology).await;
+    }
+
+    /// Handles a rollback that the members' answers reveal, and then lets this node vote if enough have answered.
+    async fn act_on_answers(&self, past: &mut LookBack, topology: &Topology) {
+        self.fill_what_is_missing(past, topology).await;
+        self.shared.master.acceptors().vouch(&past.heard, topology);
+
+        // A node that starts alone would otherwise vote with the first voter that it meets, before it has asked that one.
+        let state = self.consensus.driver.state();
+        let has_answered = |node: NodeId| node == self.shared.me || past.heard.contains(&node);
+        if state.voters.iter().filter(|voter| has_answered(voter.node)).count() > state.voters.len() / 2 {
+            self.consensus.eligibility.set_checked();
+        }
     }
 
     async fn ask_of_the_past(&self, past: &mut LookBack, members: Vec<NodeId>) {
@@ -104,9 +114,7 @@ impl Node {
         let asking = members.into_iter().map(|member| async move {
             let said = self.ask_within(member, &AskPast {}, timeout).await;
             match said {
-                Ok(said) => {
-                    self.shared.gc.progress.reached().learn(&KnownBatchCounts::from_bytes(&said.reached))
-                }
+                Ok(said) => self.learn_batch_counts(&KnownBatchCounts::from_bytes(&said.reached)),
                 // The previous release does not support this request, and gossips its counts instead.
                 Err(failure) if failure.code == FailureCode::Unsupported => {}
                 Err(_) => return None,
@@ -115,6 +123,18 @@ impl Node {
             Some(member)
         });
         past.heard.extend(fan_out(asking).await.into_iter().flatten());
+    }
+
+    fn learn_batch_counts(&self, counts: &KnownBatchCounts) {
+        let store = self.occupant().store;
+        let mut reached = self.shared.gc.progress.reached();
+        reached.learn(counts);
+
+        // A count beyond this run's is from an earlier run, even if a rollback has given both the same boot number.
+        let highest = reached.before(store, u64::MAX);
+        if highest > self.batches() {
+            reached.hear(store, 0, highest);
+        }
     }
 
     /// Marks the whole store as lost if it was opened with fewer batches than the peers have seen.
@@ -163,7 +183,9 @@ impl Node {
         let Some(before) = self.shared.durable.batches_before() else { return 0 };
         let progress = self.shared.durable.progress();
         let Progress { durable, failed } = &*progress.borrow();
-        let reached = before + self.lead.load(Ordering::Relaxed) + durable.0;
+        // Until a member has answered, this run's batches could pass for those that a rollback has lost.
+        let of_this_run = if self.consensus.eligibility.is_vouched_for() { durable.0 } else { 0 };
+        let reached = before + self.lead.load(Ordering::Relaxed) + of_this_run;
         match failed {
             Some(error @ StoreError::Io(_)) if !error.is_shortage() => reached + FAILED_LEAD,
             _ => reached,
