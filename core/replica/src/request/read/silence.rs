@@ -4,7 +4,7 @@
 //! silent, the wait adds nothing: an acknowledged write is on a second node, unless the silent one took it alone. An owner that
 //! has missed nothing shows that it did not.
 
-use super::{Reading, ReplicaRequest, ReplicaState, Trust};
+use super::{Reading, ReplicaRequest, ReplicaState, Trust, hedge::PROBE_EVERY};
 use crate::quorum::{Absence, Answer};
 use rondel_proto::id::NodeId;
 use std::{
@@ -23,16 +23,27 @@ impl Reading {
             return None;
         }
 
-        let due = self.asked.iter().filter(|asked| asked.is_due()).map(|asked| asked.node);
-        let delay = |node| self.shared.read_score(node, self.spec.service).hedge_delay();
-        let delays = due.chain(self.consulted.due()).map(delay);
-        let patience = delays.max().map_or(Duration::ZERO, |delay| delay.max(PATIENCE_MIN));
+        let delay = |node| match self.shared.is_silent(node, self.shared.env.now()) {
+            true => Duration::ZERO,
+            false => self.shared.read_score(node, self.spec.service).hedge_delay(),
+        };
+        let patience = self.due_nodes().map(delay).max().map_or(Duration::ZERO, |it| it.max(PATIENCE_MIN));
         self.last_sent_at.map(|sent_at| sent_at + patience)
+    }
+
+    fn due_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.asked.iter().filter(|asked| asked.is_due()).map(|asked| asked.node).chain(self.consulted.due())
     }
 
     /// Counts the responses of stale owners if one silent node is all that they wait for, and another owner is up to date.
     pub(super) fn pass_over_silent_node(&mut self) {
-        if self.patience_ends().is_none_or(|end| self.shared.env.now() < end) || self.ask_remaining_owners() {
+        let Some(end) = self.patience_ends() else { return };
+        let now = self.shared.env.now();
+        // A long hedge delay may stem from slowness that has ended. A probe shows sooner whether the node is silent.
+        for node in self.due_nodes().filter(|_| end > now + PROBE_EVERY) {
+            self.shared.probe_unless_fresh(node, self.spec.service);
+        }
+        if now < end || self.ask_remaining_owners() {
             return;
         }
         let Some(silent) = self.sole_silent_node() else { return };
