@@ -237,6 +237,36 @@ fn hints_that_a_query_asks_about_do_not_wait_because_one_walk_has_left_some() {
 }
 
 #[test]
+fn hints_that_a_query_asks_about_do_not_wait_for_the_delivery_to_a_silent_owner() {
+    let sim = Sim::new(1);
+    let cluster = cluster(&sim, Shape::of(4));
+    sim.run_until(async {
+        cluster.form().await;
+        let position = row_of_key(cluster.node(0).await.shared()).position;
+        let shared = cluster.node(cluster.outsiders_of(position)[0]).await.shared().clone();
+        let topology = shared.topology().unwrap();
+        let owners = cluster.owners_of(position);
+        let requester = cluster.node(owners[0]).await.node();
+        let stand_in = StandIn::of(&shared);
+
+        // The walk waits for the paused owner of slot 2.
+        cluster.pause(owners[2]);
+        let as_nobody = Fence { ver: topology.ver(topology.partition(position)), slots: 0 };
+        write(&shared, &topology, as_nobody, 1 << 2, 0).await.unwrap();
+        shared.handoff.hints_due.notify_one();
+        sim.sleep(Duration::from_millis(10)).await;
+
+        for number in 1..3 {
+            stand_in.take(number).await;
+            crate::request::missed::serve(&shared, &topology, requester, Bytes::new()).unwrap();
+            sim.sleep(Duration::from_millis(60)).await;
+            let hint = stand_in.walk.store().read(vec![stand_in.hint.clone()]).await.unwrap();
+            assert_eq!(hint, [None], "round {number}");
+        }
+    });
+}
+
+#[test]
 fn hints_do_not_wait_for_stray_cleanup() {
     let sim = Sim::new(1);
     let cluster = cluster(&sim, Shape::of(4));

@@ -49,8 +49,8 @@ use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 const WALK_PERIOD: Duration = Duration::from_secs(5);
 /// Pause after many walks that have left hints, while requests wait. Without it, queries would flood an owner that refuses its hints.
 pub const AWAITED_WALK_PERIOD: Duration = Duration::from_secs(1);
-/// Pause after the first such walk. Usually a hint has only arrived during the walk, or its owner was still starting.
-const AWAITED_WALK_PAUSE_FIRST: Duration = Duration::from_millis(25);
+/// The first such pause is short. Usually a hint has only arrived during the walk, or its owner was still starting.
+const AWAITED_WALK_BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), AWAITED_WALK_PERIOD);
 /// Pause between walks when no hints are known. These walks only catch unnoticed leftovers.
 pub const IDLE_WALK_PERIOD: Duration = Duration::from_secs(60);
 const SLICE_ROWS_MAX: usize = 256;
@@ -69,7 +69,7 @@ fn delivery_timeout(body: &[u8]) -> Duration {
 
 /// Runs hinted handoff for the lifetime of the node.
 pub async fn run(shared: Arc<Shared>) {
-    let mut backoff = Backoff::new(AWAITED_WALK_PAUSE_FIRST, AWAITED_WALK_PERIOD);
+    let mut backoff = AWAITED_WALK_BACKOFF;
     loop {
         let left = shared.topology().is_none() || walk(&shared).await;
         rest(&shared, left, &mut backoff).await;

@@ -5,9 +5,10 @@
 //! instead: those for a moving slot, which two nodes must receive; those whose item can't be read locally; and those whose
 //! item is oversized, and travels in pieces.
 
-use super::{AWAITED_WALK_PERIOD, DELIVERIES_MAX, Hint, HintWalk, delivery_timeout};
+use super::{AWAITED_WALK_BACKOFF, DELIVERIES_MAX, Hint, HintWalk, delivery_timeout};
 use crate::{
     dispatch::{Outgoing, Shared},
+    env::Backoff,
     handoff::turn,
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::{Occupant, Partition},
@@ -23,7 +24,7 @@ use crate::{
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::{
     StreamExt, TryStreamExt,
-    future::{join_all, ready},
+    future::{Either, join_all, ready, select},
     stream::{self, FuturesUnordered},
 };
 use rondel_proto::{
@@ -32,6 +33,7 @@ use rondel_proto::{
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
+    pin::pin,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -53,6 +55,8 @@ pub(super) async fn deliver_all(shared: &Arc<Shared>) -> Result<(), StoreError> 
     let mut tried: BTreeSet<NodeId> = BTreeSet::new();
     let mut first_deliveries = 0_usize;
     let mut repeat_at: BTreeMap<NodeId, Instant> = BTreeMap::new();
+    let mut pauses: BTreeMap<NodeId, Backoff> = BTreeMap::new();
+    let mut is_awaited = false;
     loop {
         if let Some(topology) = shared.topology() {
             let peers = shared.peers();
@@ -70,16 +74,26 @@ pub(super) async fn deliver_all(shared: &Arc<Shared>) -> Result<(), StoreError> 
             // A node that went down during its delivery gets a new one when it is back.
             tried.retain(is_up);
         }
-        match shared.env.timeout(LOOK_EVERY, under_way.next()).await {
-            Ok(None) => return Ok(()),
-            Ok(Some((node, is_first, delivered))) => {
+
+        let awaited = pin!(shared.handoff.hints_awaited.notified());
+        match shared.env.timeout(LOOK_EVERY, select(under_way.next(), awaited)).await {
+            Ok(Either::Left((None, _))) => break,
+            Ok(Either::Left((Some((node, is_first, delivered)), _))) => {
                 delivered?;
                 first_deliveries -= usize::from(is_first);
-                repeat_at.insert(node, shared.env.now() + AWAITED_WALK_PERIOD);
+                let pause = pauses.entry(node).or_insert(AWAITED_WALK_BACKOFF).next_pause();
+                repeat_at.insert(node, shared.env.now() + pause);
             }
+            Ok(Either::Right(_)) => is_awaited = true,
             Err(_) => {}
         }
     }
+
+    // This walk may have missed the hints that the query waits for.
+    if is_awaited {
+        shared.handoff.hints_awaited.notify_one();
+    }
+    Ok(())
 }
 
 /// Groups the slots that have hints by recipient. Hints for a slot that has two recipients, or that this node now owns,
