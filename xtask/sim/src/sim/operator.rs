@@ -1,6 +1,7 @@
 //! A simulated operator that changes the membership during client load and faults.
 
 use super::plan::{FAULTS, Plan, small};
+use futures_util::future::{Either, select};
 use rondel_core::{
     Cluster,
     consensus::{MemberStatus, Wish},
@@ -9,7 +10,7 @@ use rondel_core::{
     proto::id::NodeId,
     testing::TestCluster,
 };
-use std::{fmt, time::Duration};
+use std::{fmt, pin::pin, time::Duration};
 
 /// The pause before a failed step is retried.
 const RETRY: Duration = Duration::from_secs(1);
@@ -131,17 +132,37 @@ async fn try_to(cluster: &TestCluster, kind: Kind) -> Result<(), ChangeError> {
     let Some(operator) = cluster.operator() else {
         return Err(ChangeError::Undecided("no node serves".into()));
     };
+
+    // A call into a killed node never returns, because its timers stop. A real client would lose its connection.
+    match select(pin!(apply(cluster, &operator, kind)), pin!(until_killed(cluster, &operator))).await {
+        Either::Left((outcome, _)) => outcome,
+        Either::Right(_) => Err(ChangeError::Undecided("the operator's node was killed".into())),
+    }
+}
+
+/// Waits until the process behind a handle has ended.
+async fn until_killed(cluster: &TestCluster, handle: &Cluster) {
+    let control = cluster.control();
+    let node = cluster.nodes().into_iter().find(|node| TestCluster::name_of(*node) == handle.name());
+    let node = node.expect("every member is named after its node");
+    let run = control.starts(node);
+    while control.is_running(node) && control.starts(node) == run {
+        control.sleep(RETRY).await;
+    }
+}
+
+async fn apply(cluster: &TestCluster, operator: &Cluster, kind: Kind) -> Result<(), ChangeError> {
     match kind {
-        Kind::Join { node } => match joined(cluster, &operator, node).await? {
-            MemberStatus::Joining => commit(&operator).await,
+        Kind::Join { node } => match joined(cluster, operator, node).await? {
+            MemberStatus::Joining => commit(operator).await,
             _ => Ok(()),
         },
-        Kind::Leave { node } => remove(&operator, node, |node| Wish::Leave { node, forced: false }).await,
-        Kind::Remove { node } => remove(&operator, node, |node| Wish::Leave { node, forced: true }).await,
+        Kind::Leave { node } => remove(operator, node, |node| Wish::Leave { node, forced: false }).await,
+        Kind::Remove { node } => remove(operator, node, |node| Wish::Leave { node, forced: true }).await,
         Kind::Replace { old, new } => {
-            joined(cluster, &operator, new).await?;
-            let Some((new, _)) = id_of(&operator, new) else { return Ok(()) };
-            remove(&operator, old, |old| Wish::Replace { old, new, forced: true }).await
+            joined(cluster, operator, new).await?;
+            let Some((new, _)) = id_of(operator, new) else { return Ok(()) };
+            remove(operator, old, |old| Wish::Replace { old, new, forced: true }).await
         }
         Kind::Rejoin { node } => cluster.admit(node).await,
         Kind::Split { partitions } => {
@@ -149,14 +170,14 @@ async fn try_to(cluster: &TestCluster, kind: Kind) -> Result<(), ChangeError> {
                 return Ok(());
             }
             operator.operator().stage_partitions(partitions).await?;
-            commit(&operator).await
+            commit(operator).await
         }
         Kind::BoundFallbacks { count } => {
             if operator.operator().fallback_bound().is_some() {
                 return Ok(());
             }
             operator.operator().stage_fallbacks(Some(count)).await?;
-            commit(&operator).await
+            commit(operator).await
         }
     }
 }
