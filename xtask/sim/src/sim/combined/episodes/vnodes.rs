@@ -43,6 +43,8 @@ use std::{
 use store::{Store, StoreCalls as _};
 
 const STATS: u32 = 16;
+/// Exceeds the number of every node of the cluster.
+const NODES_MAX: u32 = 64;
 const DEADLINE: Duration = Duration::from_secs(5);
 /// Exceeds the deadline plus the longest pause of a node.
 const RESPONSE_MAX: Duration = Duration::from_secs(120);
@@ -227,7 +229,13 @@ impl<'a> VnodeLedger<'a> {
         let stats = process.service::<Stats>();
         let key = format!("{}-{stat}", self.prefix);
         let request = if is_write { stats.record(&key, 1) } else { stats.stat(&key) };
-        let count = match self.send(process, request.deadline(DEADLINE).into_future()).await? {
+        let name = process.name().to_owned();
+        let response = self.send(process, request.deadline(DEADLINE).into_future()).await?;
+        let verb = if is_write { "write" } else { "read" };
+        let counted = response.as_ref().map(|stat| stat.count);
+        self.site.run.control.note(&format!("a {verb} of `{key}` through {name}: {counted:?}"));
+
+        let count = match response {
             Ok(stat) => stat.count,
             Err(error) => {
                 self.record(stat, |record| {
@@ -288,11 +296,11 @@ impl<'a> VnodeLedger<'a> {
         let Site { cluster, run, .. } = self.site;
         let nodes = cluster.nodes();
         let is_up = |node: &u32| run.control.is_running(*node) && cluster.refusal(*node).is_none();
-        let all = 0..nodes.iter().max().map_or(0, |last| last + 1);
 
-        // A node that joins or leaves has started once, and one that was removed by force has died.
-        let deaths =
-            all.map(|node| run.control.starts(node).saturating_sub(1)).sum::<u64>() - self.restarts.get();
+        // A node that joins or leaves has started once, and one that was removed by force has died. Former members
+        // count too, or the leave of one that has restarted would cancel another's death.
+        let restarts = (0..NODES_MAX).map(|node| run.control.starts(node).saturating_sub(1));
+        let deaths = restarts.sum::<u64>() - self.restarts.get();
         nodes.iter().all(is_up).then_some(deaths + (self.removed_by_force() << 32))
     }
 
@@ -301,7 +309,7 @@ impl<'a> VnodeLedger<'a> {
         let nodes = cluster.nodes();
         let has_gone = |node: &u32| run.control.starts(*node) > 0 && !nodes.contains(node);
         let leavers = run.scenario.graceful_leavers();
-        (0..64).filter(|node| has_gone(node) && !leavers.contains(node)).count() as u64
+        (0..NODES_MAX).filter(|node| has_gone(node) && !leavers.contains(node)).count() as u64
     }
 
     fn record<T>(&self, stat: u32, access: impl FnOnce(&mut CountRecord) -> T) -> T {
