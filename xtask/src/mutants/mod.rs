@@ -47,7 +47,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     }
 
     let simulator = match &options.program {
-        Some(program) => program.clone(),
+        Some(program) => std::path::absolute(program)?,
         None => build_simulator(&mutants)?,
     };
 
@@ -105,6 +105,8 @@ fn find(
 fn simulate(simulator: &Path, mutant: &Mutant, seed: u64, is_active: bool) -> anyhow::Result<Option<String>> {
     let mut command = Command::new(simulator);
     command.arg("sim").args(&mutant.arguments).arg(format!("--seed={seed}")).env_remove(VARIABLE);
+    // A mutant's arguments may name a schedule.
+    command.current_dir(root()?);
     if is_active {
         command.env(VARIABLE, &mutant.name);
     }
